@@ -119,7 +119,21 @@ impl Definition {
     ///
     /// [`Error::Invalid`] if the words are malformed, or ask for a feature that is missing.
     pub fn parse(mut words: Words<'_>) -> Result<Self, Error> {
-        check_size(words)?;
+        Self::parse_options(&mut words)?.with_fields(words)
+    }
+
+    /// Returns the words of [`Definition::parse`] for the same index without its timer. Returns `None`
+    /// unless they define a `TEMPORARY` index.
+    pub fn without_timer<'a>(words: &'a [&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+        let mut fields = Words(words);
+        Self::parse_options(&mut fields).ok()?.idle_max?;
+        let (options, schema) = words.split_at(words.len() - fields.0.len() - 1);
+        Some([options, &[b"TEMPORARY", b"-1"], schema].concat())
+    }
+
+    /// Parses the words up to and including `SCHEMA`.
+    fn parse_options(words: &mut Words<'_>) -> Result<Self, Error> {
+        check_size(*words)?;
         let mut this = Self {
             key_type: KeyType::Hash,
             prefixes: Vec::new(),
@@ -139,14 +153,14 @@ impl Definition {
             selection: Selection::All,
         };
         while !words.eat("SCHEMA") {
-            this.parse_option(&mut words)?;
+            this.parse_option(words)?;
         }
         if this.prefixes.is_empty() {
             this.prefixes.push(Name::default());
         }
         let special = [&this.language_field, &this.score_field, &this.payload_field];
         special.into_iter().flatten().try_for_each(|it| this.check_identifier(it))?;
-        this.with_fields(words)
+        Ok(this)
     }
 
     /// Returns the definition with further fields, in the syntax that follows `SCHEMA`.

@@ -85,8 +85,11 @@ pub(super) fn aggregate(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(3).iter().collect());
-    let Options { mut common, steps, has_scores, cursor } = Options::parse(Words(&words))?;
+    let words: Vec<&[u8]> = args.from(3).iter().collect();
+    let options = Options::parse(Words(&words));
+    let index =
+        attempt.open_within(args, options.as_ref().ok().and_then(|it| it.common.timeout_ms))?;
+    let Options { mut common, steps, has_scores, cursor } = options?;
     cursor.as_ref().map_or(Ok(()), |_| check_cursor_allowed(attempt))?;
     let query = common.finish(attempt, &index, (args.at(2), reply.is_resp3()))?;
     let mode = (has_scores.then_some(common.scorer), common.has_all_matches);

@@ -225,13 +225,23 @@ impl<'a> Attempt<'a> {
     /// primaries, if they can be reached.
     pub(super) fn catalog(&mut self) -> Result<Arc<Catalog>, CommandError> {
         if self.can_ask_others() {
-            _ = sync::sync(self.server);
+            _ = self.sync();
         }
         Ok(if self.is_flushed()? {
             Arc::default()
         } else {
             Arc::clone(&self.server.search.catalog())
         })
+    }
+
+    /// Exchanges definitions with the other primaries, within the time limit of the query.
+    pub(super) fn sync(&mut self) -> CommandResult {
+        let mut status = Ok(());
+        let result = sync::sync_while(self.server, &mut || {
+            status = self.poll();
+            status.is_ok()
+        });
+        status.map_err(|error| self.convert(error)).and(result)
     }
 
     fn can_ask_others(&self) -> bool {
@@ -246,7 +256,7 @@ impl<'a> Attempt<'a> {
     ) -> Result<Option<Arc<Index>>, CommandError> {
         // A new node learns the definitions when it first needs them.
         if self.can_ask_others() && self.server.search.catalog().get(name).is_none() {
-            sync::sync(self.server)?;
+            self.sync()?;
         }
         let found = self.server.search.catalog().get(name).cloned();
         let (Some(index), false) = (found, self.is_flushed()?) else { return Ok(None) };
@@ -264,6 +274,16 @@ impl<'a> Attempt<'a> {
             self.leave_worker()?;
         }
         Ok(index)
+    }
+
+    /// Like [`Attempt::open`], within the `TIMEOUT` of the query if it has one.
+    pub(super) fn open_within(
+        &mut self,
+        args: &Args<'_>,
+        timeout_ms: Option<u64>,
+    ) -> Result<Arc<Index>, CommandError> {
+        self.timeout_ms = timeout_ms.or(self.timeout_ms);
+        self.open(args)
     }
 
     /// Waits until the first `field_count` fields are indexed, or the scan has run for `patience`.

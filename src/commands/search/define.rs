@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_base::sys::unix_ms;
+use tsubame_cluster::SLOTS;
 use tsubame_search::{Name, Words};
 use tsubame_storage::keyspace::{Key, Keyspace, SEARCH_DB};
 
@@ -174,6 +175,17 @@ enum Origin {
     Timer,
 }
 
+/// Why the documents of an index are deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Deletion {
+    /// By the option `DD`.
+    Requested,
+    /// A `TEMPORARY` index is dropped.
+    Implied,
+    /// A `TEMPORARY` index has expired.
+    Idle,
+}
+
 /// The state of one change. The caller holds the global barrier.
 pub(super) struct Edit<'a, 'k> {
     server: &'a Arc<Server>,
@@ -183,6 +195,16 @@ pub(super) struct Edit<'a, 'k> {
     pub catalog: Catalog,
     /// The reply, instead of `OK`.
     pub count: Option<usize>,
+    /// The change adds an index or fields, without the existing keys.
+    skips_scan: bool,
+}
+
+/// The result of an [`Edit`].
+struct Applied {
+    count: Option<usize>,
+    skips_scan: bool,
+    /// Empty outside a cluster.
+    changes: Entries,
 }
 
 type EditFn = fn(&mut Edit<'_, '_>, &Args<'_>) -> CommandResult;
@@ -211,7 +233,7 @@ pub(super) fn change(
     };
     if !server.is_cluster || cx.is_replay {
         let result = cx.with_barrier(|ks| apply(&server, ks, (&origin, args), edit))?;
-        return encode(result.map(|it| it.0)).map(|out| cx.reply.raw(&out));
+        return encode(result.map(|it| it.count)).map(|out| cx.reply.raw(&out));
     } else if cx.pending_reply.is_none() {
         return Err(transaction_error());
     }
@@ -236,19 +258,14 @@ fn change_everywhere(
     sync::sync(server)?;
     let view = args.view();
     let name = server.commands.resolve(&view).map(|command| command.spec.name);
-    let is_timer = matches!(origin, Origin::Timer);
-    let is_drop =
-        is_timer || name.is_some_and(|it| [DROPINDEX.name, DROPINDEXIFX.name].contains(&it));
+    let is_drop = matches!(origin, Origin::Timer)
+        || name.is_some_and(|it| [DROPINDEX.name, DROPINDEXIFX.name].contains(&it));
     let dropped = server.search.catalog().get(view.at(1)).filter(|_| is_drop).cloned();
     if let Some(index) = dropped.filter(|_| server.is_cluster)
-        && deletes_documents(&view, &index)?
+        && let Some(deletion) = parse_deletion(&origin, &view, &index)?
     {
         origin.check(server, &view, &index, true)?;
-        // The index also has the keys that the option was to exclude. See `start_index`.
-        if index.definition().skips_scan {
-            return Err(CommandError::err("DD is not allowed with SKIPINITIALSCAN in a cluster"));
-        }
-        sync::purge_everywhere(server, &index, is_timer)?;
+        sync::purge_everywhere(server, &index, deletion)?;
     }
     let request = Arc::new((origin, args));
     // A change is repeated if it has lost to a simultaneous one.
@@ -257,14 +274,15 @@ fn change_everywhere(
         let result = sync::on_primary(server, move |server, ks| {
             apply(server, &mut ks.with_db(db), (&request.0, &request.1.view()), edit)
         });
-        let (count, changes) = match result {
+        let Applied { count, skips_scan, changes } = match result {
             // Only the removal of an alias may have lost.
             Err(CommandError::Raw(text)) if round > 0 && text == UNKNOWN_INDEX => {
                 return Ok(None);
             }
             result => result?,
         };
-        sync::sync(server).map_err(|cause| {
+        let sent = if skips_scan { sync::send_without_scan(server, &changes) } else { Ok(()) };
+        sent.and_then(|()| sync::sync(server)).map_err(|cause| {
             error(format_args!(
                 "ERR The change has not reached all nodes yet, and continues to spread: {cause}"
             ))
@@ -276,29 +294,28 @@ fn change_everywhere(
     Err(error("TRYAGAIN A simultaneous change on another node has replaced this one"))
 }
 
-/// Returns [`Edit::count`], and in a cluster the changed entries.
 fn apply(
     server: &Arc<Server>,
     ks: &mut Keyspace<'_>,
     (origin, args): (&Origin, &Args<'_>),
     edit: EditFn,
-) -> Result<(Option<usize>, Entries), CommandError> {
+) -> Result<Applied, CommandError> {
     // An earlier command of the transaction may have flushed the database.
     if server.search.apply_reset(ks) {
         wake_indexer(server);
     }
     let catalog = Catalog::clone(&server.search.catalog());
     let before = (server.is_cluster && !origin.is_replay()).then(|| catalog.entries());
-    let mut state = Edit { server, ks, origin, catalog, count: None };
+    let mut state = Edit { server, ks, origin, catalog, count: None, skips_scan: false };
     edit(&mut state, args)?;
-    let Edit { mut catalog, count, .. } = state;
+    let Edit { mut catalog, count, skips_scan, .. } = state;
     let changes = before.map(|before| catalog.record_changes(&before, unix_ms()));
     replace_indexes(server, catalog);
     match &changes {
-        Some(changes) => sync::propagate(ks, changes),
+        Some(changes) => sync::propagate(ks, changes, skips_scan),
         None => ks.non_key_changed(),
     }
-    Ok((count, changes.unwrap_or_default()))
+    Ok(Applied { count, skips_scan, changes: changes.unwrap_or_default() })
 }
 
 fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -306,25 +323,22 @@ fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(error("Cannot create index on db != 0"));
     }
     let index = edit.catalog.create(args.at(1), &args.from(2).iter().collect::<Vec<_>>())?;
-    let is_temporary = index.definition().idle_max.is_some();
-    edit.check(args, &index, is_temporary)?;
-    // Any rebuild would add the excluded keys, and the timer would then delete them.
-    if is_temporary && index.definition().skips_scan && !edit.origin.is_replay() {
-        return Err(CommandError::err("TEMPORARY is not allowed with SKIPINITIALSCAN"));
-    }
-    start_index(edit.server, edit.ks, &index);
+    edit.check(args, &index, index.definition().idle_max.is_some())?;
+    edit.skips_scan = index.definition().skips_scan;
+    start_index(edit.server, edit.ks, &index, edit.skips_scan);
     Ok(())
 }
 
 /// Makes a new index receive changes, and scans a small database at once.
-pub(super) fn start_index(server: &Server, ks: &Keyspace<'_>, index: &Index) {
+pub(super) fn start_index(server: &Server, ks: &Keyspace<'_>, index: &Index, skips_scan: bool) {
     // Indexes are built after a load, from all keys.
     if server.status.is_rejecting(RejectReason::Loading) {
         return;
     }
     index.start();
-    // In a cluster, a key would enter the index whenever its slot moves.
-    if index.definition().skips_scan && !server.is_cluster || ks.db_len(SEARCH_DB) == 0 {
+    if skips_scan {
+        index.exclude_existing_keys(server.served_slots().unwrap_or_else(|| (0..SLOTS).collect()));
+    } else if ks.db_len(SEARCH_DB) == 0 {
         index.skip_scan();
     } else {
         server.search.scan_if_small(index, ks);
@@ -335,42 +349,48 @@ fn alter(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     edit.check(args, edit.catalog.get(args.at(1)).ok_or(CatalogError::NoIndex)?, false)?;
     let words: Vec<&[u8]> = args.from(2).iter().collect();
     let mut words = Words(&words);
-    let skips_scan = words.eat("SKIPINITIALSCAN") && !edit.server.is_cluster;
+    edit.skips_scan = words.eat("SKIPINITIALSCAN");
     if !words.eat("SCHEMA") {
         return Err(error("ALTER must be followed by SCHEMA"));
     } else if !words.eat("ADD") {
         return Err(error("Unknown action passed to ALTER SCHEMA"));
     }
-    Ok(edit.catalog.alter(args.at(1), words.0, skips_scan)?)
+    Ok(edit.catalog.alter(args.at(1), words.0, edit.skips_scan)?)
 }
 
-/// Parses the option of `FT.DROPINDEX`.
-fn deletes_documents(args: &Args<'_>, index: &Index) -> Result<bool, CommandError> {
-    let is_temporary = index.definition().idle_max.is_some();
+/// Parses the option of `FT.DROPINDEX`. Returns `None` if the documents stay.
+fn parse_deletion(
+    origin: &Origin,
+    args: &Args<'_>,
+    index: &Index,
+) -> Result<Option<Deletion>, CommandError> {
+    let cause = if matches!(origin, Origin::Timer) { Deletion::Idle } else { Deletion::Implied };
+    let default = index.definition().idle_max.map(|_| cause);
     match args.len() {
-        2 => Ok(is_temporary),
-        3 if args.is(2, "dd") => Ok(true),
-        3 if args.is(2, KEEP_DOCUMENTS) => Ok(false),
+        2 => Ok(default),
+        3 if args.is(2, "dd") => Ok(Some(Deletion::Requested)),
+        3 if args.is(2, KEEP_DOCUMENTS) => Ok(None),
         // Old versions of redis-py send an empty argument.
-        3 if args.at(2).is_empty() => Ok(is_temporary),
+        3 if args.at(2).is_empty() => Ok(default),
         _ => Err(CommandError::Syntax),
     }
 }
 
 fn drop_index(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     let index = edit.catalog.get(args.at(1)).ok_or_else(|| error(UNKNOWN_INDEX))?.clone();
-    let deletes = deletes_documents(args, &index)?;
-    edit.check(args, &index, deletes)?;
+    let deletion = parse_deletion(edit.origin, args, &index)?;
+    edit.check(args, &index, deletion.is_some())?;
     // The name may now be that of another index.
-    if matches!(edit.origin, Origin::Timer) && !deletes {
+    if matches!(edit.origin, Origin::Timer) && deletion.is_none() {
         return Err(error(UNKNOWN_INDEX));
     }
     // In a cluster, the shards have done this already.
-    if deletes && (!edit.server.is_cluster || edit.origin.is_replay()) {
-        if matches!(edit.origin, Origin::Timer) {
+    let is_replay = edit.origin.is_replay();
+    if let Some(deletion) = deletion.filter(|_| !edit.server.is_cluster || is_replay) {
+        if deletion == Deletion::Idle {
             check_expired(&index)?;
         }
-        delete_documents(edit.server, edit.ks, (&index, edit.origin.is_replay()), &|_| true)?;
+        delete_documents(edit.server, edit.ks, (&index, is_replay), deletion, &|_| true)?;
         edit.ks.propagate_as(|it| it.arg("FT.DROPINDEX").arg(&index.name).arg(KEEP_DOCUMENTS));
     }
     edit.catalog.remove(&index);
@@ -382,13 +402,17 @@ pub(super) fn check_expired(index: &Index) -> CommandResult {
 }
 
 /// Deletes the keys of some slots that are in the index. They are propagated by name, because the
-/// index of a replica may not be complete.
+/// index of a replica may not be complete. Only `DD` deletes a key that `SKIPINITIALSCAN` may have
+/// excluded.
 pub(super) fn delete_documents(
     server: &Server,
     ks: &mut Keyspace<'_>,
     (index, is_replay): (&Index, bool),
-    is_wanted: &dyn Fn(u16) -> bool,
+    deletion: Deletion,
+    is_served: &dyn Fn(u16) -> bool,
 ) -> CommandResult {
+    let allowed = (deletion != Deletion::Requested).then(|| index.slots_without_older_keys());
+    let is_wanted = |slot| is_served(slot) && allowed.as_ref().is_none_or(|it| it.contains(slot));
     let view = server.search.private_view(index, ks, 1, is_replay)?;
     let names: Vec<Name> =
         view.ok_or_else(|| building_error(server, index))?.keys().map(Name::from).collect();

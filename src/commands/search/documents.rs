@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use tsubame_base::protocol::Args;
-use tsubame_search::{Definition, KeyType};
+use tsubame_search::{Definition, KeyType, Source, View};
 use tsubame_storage::keyspace::SEARCH_DB;
 use tsubame_types::hash::Hash;
 
 use super::define::UNKNOWN_INDEX;
 use super::{INDEX, READ, error};
-use crate::commands::cost::offload_if_expensive;
+use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
 use crate::commands::hash::bulk_or_null;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, KeyFlags, KeySpec,
@@ -58,10 +58,11 @@ fn open(cx: &Cx<'_>, args: &Args<'_>) -> Result<Arc<Definition>, CommandError> {
     Ok(index.definition())
 }
 
+/// A hash is a document if it passes the filter and has valid values.
 fn get(cx: &mut Cx<'_>, args: &Args<'_>, is_list: bool) -> CommandResult {
     let definition = open(cx, args)?;
     let has_hashes = definition.key_type == KeyType::Hash && cx.ks.db == SEARCH_DB;
-    let (expiry_cutoff_ms, mut steps) = (cx.ks.expiry_cutoff_ms(), 0);
+    let (expiry_cutoff_ms, now_ms, mut steps) = (cx.ks.expiry_cutoff_ms(), cx.ks.now_ms, 0);
     if is_list {
         cx.reply.array(args.len() - 2);
     }
@@ -74,6 +75,15 @@ fn get(cx: &mut Cx<'_>, args: &Args<'_>, is_list: bool) -> CommandResult {
         };
         steps += hash.len();
         offload_if_expensive(steps, cx.can_offload)?;
+        let source = cx.server.search.copy_hash(hash, &definition, now_ms);
+        let bytes = source.as_ref().map_or(0, Source::heap_bytes);
+        steps += if definition.may_check_long(bytes) { OFFLOAD_THRESHOLD } else { bytes };
+        offload_if_expensive(steps, cx.can_offload)?;
+        let alone = [(name, source.as_ref())].into_iter();
+        if View::new(definition.clone()).apply(alone, &mut drop).is_empty() {
+            cx.reply.null();
+            continue;
+        }
         cx.reply.array(2 * hash.iter(expiry_cutoff_ms).count());
         for (name, value) in hash.iter(expiry_cutoff_ms) {
             bulk_or_null(&mut cx.reply, Some(name));

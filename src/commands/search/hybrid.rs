@@ -81,8 +81,11 @@ pub(super) fn hybrid(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(2).iter().collect());
-    let (started, mut options) = (Instant::now(), Options::parse(Words(&words))?);
+    let words: Vec<&[u8]> = args.from(2).iter().collect();
+    let options = Options::parse(Words(&words));
+    let index =
+        attempt.open_within(args, options.as_ref().ok().and_then(|it| it.common.timeout_ms))?;
+    let (started, mut options) = (Instant::now(), options?);
     if options.cursor.is_some() {
         return open_cursors(attempt, (&index, args), reply);
     }

@@ -51,23 +51,27 @@ pub(super) fn profile(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(2).iter().collect());
+    let words: Vec<&[u8]> = args.from(2).iter().collect();
     let mut words = Words(&words);
-    let kind = KINDS.into_iter().find(|kind| words.eat(kind.0));
-    let (_, name, handler, parse) =
-        kind.ok_or_else(|| error("No `SEARCH` or `AGGREGATE` provided"))?;
-    let is_limited = words.eat("LIMITED");
-    if !words.eat("QUERY") || words.is_empty() {
-        return Err(error("The QUERY keyword is expected"));
-    }
+    let (kind, is_limited) =
+        (KINDS.into_iter().find(|kind| words.eat(kind.0)), words.eat("LIMITED"));
+    let Some((_, name, handler, parse)) = kind.filter(|_| words.eat("QUERY") && !words.is_empty())
+    else {
+        attempt.open(args)?;
+        return Err(error(match kind {
+            Some(_) => "The QUERY keyword is expected",
+            None => "No `SEARCH` or `AGGREGATE` provided",
+        }));
+    };
     let command = [name.as_bytes(), args.at(1)].into_iter().chain(words.0.iter().copied());
-    let (command, started) = (OwnedArgs::from_slices(command), Instant::now());
-    let mut plan = Profile { query: parse(attempt, &index, &command.view())?, is_limited };
-    let (parsing, started, mut results) = (started.elapsed(), Instant::now(), Vec::new());
+    let (command, started, mut results) =
+        (OwnedArgs::from_slices(command), Instant::now(), Vec::new());
     if !matches!(attempt.role, Role::Shard(_)) {
         handler(attempt, &command.view(), &mut Reply::new(&mut results, reply.version()))?;
     }
-    let times = [("Total profile time", started.elapsed()), ("Parsing time", parsing)];
+    let (total, index, started) = (started.elapsed(), attempt.open(args)?, Instant::now());
+    let mut plan = Profile { query: parse(attempt, &index, &command.view())?, is_limited };
+    let times = [("Total profile time", total), ("Parsing time", started.elapsed())];
     let Some(roots) = attempt.execute((&index, args), &mut plan, reply)? else { return Ok(()) };
     // RESP3 names the two parts.
     if reply.is_resp3() {

@@ -94,8 +94,11 @@ pub(super) fn search(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (index, words): (_, Vec<&[u8]>) = (attempt.open(args)?, args.from(3).iter().collect());
-    let mut options = Options::parse(Words(&words))?;
+    let words: Vec<&[u8]> = args.from(3).iter().collect();
+    let options = Options::parse(Words(&words));
+    let index =
+        attempt.open_within(args, options.as_ref().ok().and_then(|it| it.common.timeout_ms))?;
+    let mut options = options?;
     let (offset, limit) = options.limit.unwrap_or((0, 10));
     let results_max = attempt.server.config.search_max_search_results.get();
     if limit > results_max {

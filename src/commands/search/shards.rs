@@ -306,7 +306,7 @@ impl Attempt<'_> {
         let answers = own.iter().chain(&others).map(|bytes| wire::decode::<Answer>(bytes));
         let answers = answers.collect::<Result<Vec<_>, _>>()?;
         if answers.iter().any(|answer| answer.is_outdated) {
-            sync::sync(server)?;
+            self.sync()?;
             return Err(self.retry());
         }
         answers

@@ -15,7 +15,7 @@ use tsubame_search::Name;
 use tsubame_storage::keyspace::{Keyspace, SEARCH_DB};
 
 use super::attempt::building_error;
-use super::define::{WRITE, check_expired, delete_documents, expire, start_index};
+use super::define::{Deletion, WRITE, check_expired, delete_documents, expire, start_index};
 use super::shards::disjoint_union;
 use super::{INDEX, READ, check_access, error};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
@@ -34,6 +34,8 @@ const PAUSE_WAIT: Duration = Duration::from_secs(5);
 
 /// After a longer interval, the server has been stalled.
 const CRON_INTERVAL_MAX_MS: u64 = 2000;
+
+const SKIP_SCAN: &str = "SKIPINITIALSCAN";
 
 const INTERNAL: Flags = Flags::NOSCRIPT.union(Flags::NO_MULTI);
 
@@ -55,10 +57,10 @@ const MERGE: CommandSpec = CommandSpec {
     name: "ft._merge",
     summary: "Internal command that applies the search definitions of another node.",
     complexity: "O(N) where N is the size of the definitions.",
-    arity: Arity::Exactly(2),
+    arity: Arity::AtLeast(2),
     flags: WRITE.flags.union(Flags::NOSCRIPT),
     acl: WRITE.acl.union(Acl::ADMIN).union(Acl::DANGEROUS),
-    args: &[Arg::string("entries")],
+    args: &[Arg::string("entries"), Arg::pure_token("skipinitialscan", SKIP_SCAN).optional()],
     is_system: true,
     run: Run::Exclusive(merge),
     ..WRITE
@@ -77,7 +79,11 @@ static PURGE: CommandSpec = CommandSpec {
             "mode",
             &[Arg::pure_token("check", "CHECK"), Arg::pure_token("delete", "DELETE")],
         ),
-        Arg::pure_token("idle", "IDLE").optional(),
+        Arg::one_of(
+            "cause",
+            &[Arg::pure_token("implied", "IMPLIED"), Arg::pure_token("idle", "IDLE")],
+        )
+        .optional(),
     ],
     run: Run::Exclusive(purge),
     ..MERGE
@@ -92,7 +98,13 @@ pub fn cron(executor: &Executor, elapsed_ms: u64) {
     let (catalog, map) = (server.search.catalog(), server.sharding().map(|it| it.map()));
     if catalog.is_empty() {
         return;
-    } else if server.replication.is_replica() {
+    } else if let Some(map) = &map
+        && catalog.indexes().any(|index| index.definition().skips_scan)
+    {
+        let foreign = (0..SLOTS).filter(|slot| !map.is_owned_by_my_shard(*slot)).collect();
+        catalog.indexes().for_each(|index| index.forget_slots(&foreign));
+    }
+    if server.replication.is_replica() {
         // The queries go to the primary.
         return catalog.indexes().for_each(|index| index.touch());
     }
@@ -143,6 +155,14 @@ fn in_background(
 /// Exchanges entries with the other primaries until all have the same. Blocks. Does nothing on a
 /// replica.
 pub(super) fn sync(server: &Arc<Server>) -> CommandResult {
+    sync_while(server, &mut || !server.is_stopping())
+}
+
+/// Like [`sync`], but fails if `is_wanted` returns `false` while it waits for another node.
+pub(super) fn sync_while(
+    server: &Arc<Server>,
+    is_wanted: &mut dyn FnMut() -> bool,
+) -> CommandResult {
     let (search, Some(map)) = (&server.search, server.sharding().map(|it| it.map())) else {
         return Ok(());
     };
@@ -152,7 +172,7 @@ pub(super) fn sync(server: &Arc<Server>) -> CommandResult {
     search.synced_map_version.store(0, Ordering::Relaxed);
     for _ in 0..ROUNDS_MAX {
         let digest = search.catalog().digest().to_string();
-        let mut answers = ask(server, &[CATALOG.name.as_bytes(), digest.as_bytes()])?;
+        let mut answers = ask(server, &[CATALOG.name.as_bytes(), digest.as_bytes()], is_wanted)?;
         answers.retain(|answer| !answer.is_empty());
         if answers.is_empty() {
             search.synced_map_version.store(map.version, Ordering::Relaxed);
@@ -163,30 +183,44 @@ pub(super) fn sync(server: &Arc<Server>) -> CommandResult {
         for answer in &answers {
             let entries = Entries::decode(answer)?;
             if !search.catalog().newer(entries.clone()).is_empty() {
-                on_primary(server, move |server, ks| apply_entries(server, ks, entries.clone()))?;
+                on_primary(server, move |server, ks| {
+                    apply_entries(server, ks, entries.clone(), false)
+                })?;
             }
             all_known &= *answer == search.catalog().entries().encode();
         }
         if !all_known {
-            ask(server, &[MERGE.name.as_bytes(), &search.catalog().entries().encode()])?;
+            ask(server, &[MERGE.name.as_bytes(), &search.catalog().entries().encode()], is_wanted)?;
         }
     }
     Err(error("TRYAGAIN The search indexes are being changed on other nodes"))
 }
 
-/// Deletes the documents of an index on all primaries, with `must_be_idle` only if it has expired on
-/// all of them. One that is written during the deletion then keeps its documents. Blocks.
+/// Sends a change with `SKIPINITIALSCAN` to the other primaries. A node that learns of it in any other
+/// way must scan, because it may have missed later writes. Blocks.
+pub(super) fn send_without_scan(server: &Arc<Server>, changes: &Entries) -> CommandResult {
+    let words = [MERGE.name.as_bytes(), &changes.encode(), SKIP_SCAN.as_bytes()];
+    ask(server, &words, &mut || !server.is_stopping()).map(drop)
+}
+
+/// Deletes the documents of an index on all primaries, for [`Deletion::Idle`] only if it has expired
+/// on all of them. One that is written during the deletion then keeps its documents. Blocks.
 pub(super) fn purge_everywhere(
     server: &Arc<Server>,
     index: &Index,
-    must_be_idle: bool,
+    deletion: Deletion,
 ) -> CommandResult {
     let purge = |mode: &'static str| {
         let digest = index.digest().to_string();
-        let words =
-            [PURGE.name.as_bytes(), &index.name, digest.as_bytes(), mode.as_bytes(), b"IDLE"];
-        let words = &words[..4 + usize::from(must_be_idle)];
-        let (answers, args) = (ask(server, words)?, OwnedArgs::from_slices(words.iter().copied()));
+        let mut words =
+            vec![PURGE.name.as_bytes(), &index.name, digest.as_bytes(), mode.as_bytes()];
+        match deletion {
+            Deletion::Requested => {}
+            Deletion::Implied => words.push(b"IMPLIED"),
+            Deletion::Idle => words.push(b"IDLE"),
+        }
+        let answers = ask(server, &words, &mut || !server.is_stopping())?;
+        let args = OwnedArgs::from_slices(words);
         let own = on_primary(server, move |server, ks| purge_own(server, ks, &args.view()))?;
         let others = answers.iter().map(|it| it[..].try_into().ok().map(SlotSet::from_bytes));
         let sets: Option<Vec<SlotSet>> = others.chain([Some(own)]).collect();
@@ -226,18 +260,27 @@ pub(super) fn on_primary<R: Send + 'static>(
 }
 
 /// Logs changed entries for the replicas and the AOF.
-pub(super) fn propagate(ks: &mut Keyspace<'_>, changes: &Entries) {
+pub(super) fn propagate(ks: &mut Keyspace<'_>, changes: &Entries, skips_scan: bool) {
     if !changes.is_empty() {
         ks.non_key_changed();
-        ks.propagate_as(|command| command.arg(MERGE_COMMAND).arg(changes.encode()));
+        ks.propagate_as(|command| {
+            let command = command.arg(MERGE_COMMAND).arg(changes.encode());
+            if skips_scan { command.arg(SKIP_SCAN) } else { command }
+        });
     }
 }
 
-fn ask(server: &Arc<Server>, words: &[&[u8]]) -> Result<Vec<Vec<u8>>, CommandError> {
+fn ask(
+    server: &Arc<Server>,
+    words: &[&[u8]],
+    is_wanted: &mut dyn FnMut() -> bool,
+) -> Result<Vec<Vec<u8>>, CommandError> {
     let time_limit = Duration::from_millis(server.config.node_timeout_ms());
     let command = OwnedArgs::from_slices(words.iter().copied());
     let ticket = query_other_primaries(server, &[], &command.view(), time_limit);
-    ticket.wait(server).unwrap_or_else(|| Err(error("TRYAGAIN The other nodes cannot be asked")))
+    ticket
+        .wait_while(is_wanted)
+        .unwrap_or_else(|| Err(error("TRYAGAIN The other nodes cannot be asked")))
 }
 
 /// `FT._CATALOG digest`
@@ -249,15 +292,20 @@ fn catalog(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `FT._MERGE entries`
+/// `FT._MERGE entries [SKIPINITIALSCAN]`
 fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_all_keys(cx, args, true)?;
-    apply_entries(cx.server, &mut cx.ks, Entries::decode(args.at(1))?)?;
+    let skips_scan = match args.len() {
+        2 => false,
+        3 if args.is(2, "skipinitialscan") => true,
+        _ => return Err(CommandError::Syntax),
+    };
+    apply_entries(cx.server, &mut cx.ks, Entries::decode(args.at(1))?, skips_scan)?;
     cx.reply.bulk(b"");
     Ok(())
 }
 
-/// `FT._PURGE index digest CHECK | DELETE [IDLE]`
+/// `FT._PURGE index digest CHECK | DELETE [IMPLIED | IDLE]`
 fn purge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_all_keys(cx, args, true)?;
     let slots = purge_own(cx.server, &mut cx.ks, args)?;
@@ -265,20 +313,25 @@ fn purge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn apply_entries(server: &Arc<Server>, ks: &mut Keyspace<'_>, entries: Entries) -> CommandResult {
+fn apply_entries(
+    server: &Arc<Server>,
+    ks: &mut Keyspace<'_>,
+    entries: Entries,
+    skips_scan: bool,
+) -> CommandResult {
     if server.search.apply_reset(ks) {
         wake_indexer(server);
     }
     let before = Arc::clone(&server.search.catalog());
     let mut catalog = Catalog::clone(&before);
-    let changes = catalog.merge(entries)?;
+    let changes = catalog.merge(entries, skips_scan)?;
     for index in catalog.indexes() {
         if before.get(&index.name).is_none_or(|old| !Arc::ptr_eq(old, index)) {
-            start_index(server, ks, index);
+            start_index(server, ks, index, skips_scan && index.statements().len() == 1);
         }
     }
     replace_indexes(server, catalog);
-    propagate(ks, &changes);
+    propagate(ks, &changes, skips_scan);
     Ok(())
 }
 
@@ -295,16 +348,19 @@ fn purge_own(
     let is_meant = |index: &Arc<Index>| index.digest().to_string().as_bytes() == args.at(2);
     let index = server.search.catalog().get(args.at(1)).cloned().filter(is_meant);
     let index = index.ok_or(CatalogError::NoIndex)?;
-    if args.len() > 4 {
-        check_expired(&index)?;
-    }
+    let deletion = match args.len() {
+        4 => Deletion::Requested,
+        _ if args.is(4, "implied") => Deletion::Implied,
+        _ => check_expired(&index).map(|()| Deletion::Idle)?,
+    };
     if !args.is(3, "delete") {
         let is_built = index.complete_fields() > 0;
         return is_built.then_some(slots).ok_or_else(|| building_error(server, &index));
     }
     // A transaction in the log must stay within one slot.
     ks.effects.log.skip_multi = true;
-    let result = delete_documents(server, ks, (&index, false), &|slot| slots.contains(slot));
+    let result =
+        delete_documents(server, ks, (&index, false), deletion, &|slot| slots.contains(slot));
     ks.effects.log.skip_multi = false;
     result.map(|()| slots)
 }

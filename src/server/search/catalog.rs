@@ -200,7 +200,7 @@ impl Catalog {
     pub fn restore(&mut self, statement: Vec<u8>) -> Result<(), CatalogError> {
         with_words(statement, |words| match *words {
             [name, entries] if name == MERGE_COMMAND.as_bytes() => {
-                self.merge(Entries::decode(entries)?).map(drop)
+                self.merge(Entries::decode(entries)?, false).map(drop)
             }
             _ => self.define(words),
         })

@@ -110,12 +110,13 @@ impl Catalog {
     }
 
     /// Applies the entries that are greater than the own ones, and returns those. An index that
-    /// only gains statements keeps its contents.
+    /// only gains statements keeps its contents. With `skips_scan`, a single new `FT.ALTER` applies
+    /// only to later writes.
     ///
     /// # Errors
     ///
     /// Fails without a change to any index if an entry is malformed.
-    pub fn merge(&mut self, entries: Entries) -> Result<Entries, CatalogError> {
+    pub fn merge(&mut self, entries: Entries, skips_scan: bool) -> Result<Entries, CatalogError> {
         let (newer, mut extensions) = (self.newer(entries), Vec::new());
         for (key, (history, statements)) in &newer.0 {
             match key.split_first() {
@@ -125,7 +126,16 @@ impl Catalog {
             }
             self.versions.insert(key.clone(), history.clone());
         }
-        extensions.iter().try_for_each(|it| with_words(it.to_vec(), |words| self.define(words)))?;
+        for statement in &extensions {
+            with_words(statement.to_vec(), |words| match *words {
+                [b"FT.ALTER", name, _, _, ref words @ ..]
+                    if skips_scan && extensions.len() == 1 =>
+                {
+                    self.alter(name, words, true)
+                }
+                _ => self.define(words),
+            })?;
+        }
         self.forget_old_deletions();
         Ok(newer)
     }

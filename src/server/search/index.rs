@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use tsubame_base::sys::{TemporaryMemory, unix_ms};
+use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_search::{
     Aggregation, Definition, Failure, FieldKind, LinkStep, Linked, Merge, Merged, Name, View,
 };
@@ -61,6 +62,8 @@ pub struct Index {
     writer: Mutex<Writer>,
     /// `None` once all existing keys have been queued.
     pub(super) scan: Mutex<Option<Scan>>,
+    /// See [`Index::slots_without_older_keys`].
+    excluding_slots: Mutex<Option<Box<SlotSet>>>,
     pub failures: Mutex<Failures>,
     pub cursors: Mutex<HashMap<u64, Cursor>>,
     /// The number of queries, by dialect.
@@ -176,6 +179,7 @@ impl Index {
             published: ArcSwap::from_pointee(snapshot),
             writer: Mutex::default(),
             scan: Some(Scan::default()).into(),
+            excluding_slots: Mutex::default(),
             failures: Mutex::default(),
             cursors: Mutex::default(),
             uses: Default::default(),
@@ -235,6 +239,29 @@ impl Index {
     /// Declares that the existing keys need no scan. The caller holds the global barrier.
     pub fn skip_scan(&self) {
         self.finish_scan(&mut self.scan.lock());
+    }
+
+    /// Like [`Index::skip_scan`], at the creation of an index with `SKIPINITIALSCAN`. `slots` are
+    /// those that this node serves.
+    pub fn exclude_existing_keys(&self, slots: SlotSet) {
+        *self.excluding_slots.lock() = Some(slots.into());
+        self.skip_scan();
+    }
+
+    /// Returns the slots in which the index certainly has no key that `SKIPINITIALSCAN` has excluded.
+    /// Such keys enter it with a rebuild, and when their slot arrives from another node.
+    pub fn slots_without_older_keys(&self) -> SlotSet {
+        match self.definition().skips_scan {
+            true => self.excluding_slots.lock().as_deref().cloned().unwrap_or_default(),
+            false => (0..SLOTS).collect(),
+        }
+    }
+
+    /// Removes the slots of other shards from [`Index::slots_without_older_keys`].
+    pub fn forget_slots(&self, foreign: &SlotSet) {
+        if let Some(slots) = &mut *self.excluding_slots.lock() {
+            **slots = slots.difference(foreign);
+        }
     }
 
     /// Returns a view with all changes that have been committed. May block.
@@ -363,7 +390,7 @@ impl Index {
         self.queued_bytes() >= QUEUE_BYTES_MAX
     }
 
-    pub(super) fn statements(&self) -> Vec<Vec<u8>> {
+    pub fn statements(&self) -> Vec<Vec<u8>> {
         self.statements.lock().clone()
     }
 
@@ -391,7 +418,7 @@ impl Index {
         self.redefine(definition, statement);
         match *scan {
             None if skips_scan => self.finish_scan(&mut scan),
-            _ => *scan = Some(Scan::default()),
+            _ => (*scan, *self.excluding_slots.lock()) = (Some(Scan::default()), None),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Copies documents out of the keyspace.
 
 use tsubame_json::Document;
-use tsubame_search::{Contents, HashFields, KeyType, Selection, Source};
+use tsubame_search::{Contents, Definition, HashFields, KeyType, Selection, Source};
 use tsubame_storage::keyspace::value::TypeDescriptor;
 use tsubame_storage::keyspace::{Entry, Key, Keyspace, Obj, ObjType, SEARCH_DB, Store, Typed};
 use tsubame_storage::tier::ColdReadError;
@@ -72,6 +72,12 @@ impl SearchIndexes {
             Stored::Cold(stub) => stub.expires_at_ms(),
         };
         if expires_at_ms.is_some_and(|at| at <= ks.now_ms) { Stored::Nothing } else { stored }
+    }
+
+    /// Copies the fields of a hash that an index needs. Returns `None` if all fields have expired.
+    pub fn copy_hash(&self, hash: &Hash, definition: &Definition, now_ms: u64) -> Option<Source> {
+        let (contents, stale_at_ms) = Copier::new(self.json, definition, now_ms).copy_hash(hash)?;
+        Some(Source { contents, expires_at_ms: None, stale_at_ms })
     }
 }
 

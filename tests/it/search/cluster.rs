@@ -195,8 +195,44 @@ fn simultaneous_changes_of_one_name_are_not_lost() {
         assert_eq!(cluster.call(1, "FT.DROPINDEX i"), "+OK");
     }
     assert_eq!(cluster.call(1, "FT.DICTDUMP d").split(',').count(), 20);
-    assert_eq!(cluster.call(0, "FT.CREATE s SKIPINITIALSCAN SCHEMA g TAG"), "+OK");
-    assert!(cluster.call(0, "FT.DROPINDEX s DD").starts_with("-ERR DD is not allowed"));
+}
+
+#[test]
+fn skipinitialscan_applies_to_all_primaries_and_their_replicas() {
+    let cluster = form(2, 3, "");
+    let [first, second] = &mut [0, 1].map(|node| cluster.nodes[node].client());
+    run(first, &["HSET {b}old g x h x"]);
+    cluster.wait_for_reply(2, "DBSIZE", ":1");
+    run(second, &["HSET {a}old g x h x", "FT.CREATE i SKIPINITIALSCAN SCHEMA g TAG"]);
+    run(first, &["HSET {b}new g x h x", "FT.ALTER i SKIPINITIALSCAN SCHEMA ADD h TAG"]);
+    run(second, &["HSET {a}new g x h x"]);
+    let found = |client: &mut Client| [keys(client, "@g:{x}"), keys(client, "@h:{x}")];
+    assert_eq!(found(first), ["{a}new {b}new", "{a}new"]);
+    assert_eq!(cluster.call(2, "CLUSTER FAILOVER"), "+OK");
+    cluster.wait_for_reply(0, "GET b", "-MOVED");
+    cluster.wait_for_reply(2, "FT.DROPINDEX missing", "-Unknown Index name");
+    let successor = &mut cluster.nodes[2].client();
+    assert_eq!(found(successor), ["{a}new {b}new", "{a}new"]);
+    run(successor, &["FT.DROPINDEX i DD"]);
+    assert_eq!(
+        [successor, second].map(|it| call(it, "KEYS *")),
+        [r#"["{b}old"]"#, r#"["{a}old"]"#]
+    );
+}
+
+#[test]
+fn timeout_ends_the_wait_for_a_stopped_primary() {
+    let cluster = form(2, 2, "");
+    let client = &mut cluster.nodes[0].client();
+    run(client, &[CREATE, "CONFIG SET cluster-node-timeout 600000"]);
+    cluster.nodes[1].while_stopped(|| {
+        for index in ["i", "missing"] {
+            for query in ["SEARCH i *", "AGGREGATE i *", "PROFILE i SEARCH QUERY *"] {
+                let line = format!("FT.{} TIMEOUT 10", query.replace('i', index));
+                assert_eq!(call(client, &line), "-Timeout limit was reached", "{line}");
+            }
+        }
+    });
 }
 
 #[test]

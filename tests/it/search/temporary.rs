@@ -1,9 +1,12 @@
 //! `TEMPORARY` indexes.
 
+use tsubame_storage::keyspace::key_slot;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cluster::form;
-use super::{index_info, run, start};
+use super::{count, index_info, run, start};
+use crate::backup::Storage;
+use crate::strong::Cluster;
 use crate::support::commands::{assert_replies, call};
 use crate::support::{Client, wait_until};
 use crate::tools::import;
@@ -57,8 +60,6 @@ fn index_stays_while_any_node_of_a_cluster_uses_it() {
 fn timer_deletes_only_keys_that_the_index_was_created_for() {
     let (source, server) = (start(&[]), start(&[]));
     let (client, create) = (&mut server.client(), "FT.CREATE i TEMPORARY 999 SCHEMA g TAG");
-    let skipping = "FT.CREATE s TEMPORARY 9 SKIPINITIALSCAN SCHEMA g TAG";
-    assert!(call(client, skipping).starts_with("-ERR TEMPORARY is not allowed"));
     assert!(call(client, "FT.CREATE s TEMPORARY 0 SCHEMA g TAG").starts_with("-Bad arguments"));
     run(client, &[create, "FT.ALIASADD a i", "SWAPDB 0 1"]);
     assert_replies(client, &[("FT._LIST", "[]"), ("FT.ALIASDEL a", "-Alias does not exist")]);
@@ -73,6 +74,73 @@ fn timer_deletes_only_keys_that_the_index_was_created_for() {
 }
 
 #[test]
+fn keys_that_skipinitialscan_has_excluded_are_never_deleted() {
+    let server = start(&[]);
+    let (client, create) =
+        (&mut server.client(), "FT.CREATE i TEMPORARY 999 SKIPINITIALSCAN SCHEMA g TAG");
+    run(client, &["HSET old g x"]);
+    for (rebuild, remaining) in
+        [("PING", ":1"), ("DEBUG RELOAD", ":2"), ("FT.ALTER i SCHEMA ADD n NUMERIC", ":2")]
+    {
+        run(client, &[create, "HSET new g x", rebuild]);
+        wait_until("the scan ends", || format!(":{}", count(client, "*")) == remaining);
+        assert_replies(
+            client,
+            &[("FT.DROPINDEX i", "+OK"), ("DBSIZE", remaining), ("EXISTS old", ":1")],
+        );
+    }
+}
+
+#[test]
+fn excluded_key_is_not_deleted_after_its_slot_has_moved() {
+    let cluster = form(2, 2, "");
+    let [first, second] = &mut [0, 1].map(|node| cluster.nodes[node].client());
+    run(first, &["HSET {b}old g x", "FT.CREATE i TEMPORARY 999 SKIPINITIALSCAN SCHEMA g TAG"]);
+    run(second, &["HSET {a}new g x"]);
+    let slot = key_slot(b"b");
+    run(first, &[&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", cluster.id(1))]);
+    cluster.wait_for_reply(0, "GET b", "-MOVED");
+    cluster.wait_for_reply(1, "FT.SEARCH i * NOCONTENT", "[:2");
+    cluster.wait_for_reply(0, "FT.DROPINDEX i", "+OK");
+    assert_eq!(call(second, "KEYS *"), r#"["{b}old"]"#);
+}
+
+#[test]
+fn restored_index_has_no_timer() {
+    let (source, target) = (start(&[]), start(&[]));
+    let create = "FT.CREATE i TEMPORARY 999 PREFIX 2 k SCHEMA SCHEMA g TAG";
+    run(&mut source.client(), &[create, "HSET k g x", "SAVE"]);
+    let file = source.dir().join("dump.rdb");
+    let restore = format!("restore {} --to 127.0.0.1:{}", file.display(), target.port);
+    assert!(Storage::directory().succeed(&restore)["warnings"].to_string().contains("permanent"));
+    let client = &mut target.client();
+    assert_eq!(count(client, "*"), 1);
+    assert_replies(client, &[("FT.DROPINDEX i", "+OK"), ("DBSIZE", ":1")]);
+}
+
+/// Another server serves as the clock. Its index takes longer to expire than one with this timer.
+fn wait_for_timer(seconds: u64) {
+    let clock = start(&[]);
+    run(&mut clock.client(), &[&format!("FT.CREATE i TEMPORARY {} SCHEMA g TAG", seconds + 1)]);
+    wait_until("the other index expires", || call(&mut clock.client(), "FT._LIST") == "[]");
+}
+
+#[test]
+#[ignore = "slow"]
+fn timer_stops_while_a_primary_has_no_lease() {
+    let cluster = Cluster::start(1, 3, "--cluster-replica-no-failover yes");
+    let client = &mut cluster.nodes[0].client();
+    run(client, &["FT.CREATE i TEMPORARY 5 SCHEMA g TAG", "HSET k g x"]);
+    cluster.nodes[1].while_stopped(|| {
+        cluster.nodes[2].while_stopped(|| {
+            wait_until("the lease ends", || call(client, "FT.GET i k").starts_with("-CLUSTERDOWN"));
+            wait_for_timer(5);
+            assert!(call(client, "INFO keyspace").contains("keys=1"));
+        });
+    });
+}
+
+#[test]
 fn timer_stops_while_writes_are_refused() {
     let servers = ["min-replicas-to-write", "maxmemory"].map(|setting| {
         let (server, refuse) = (start(&[]), format!("CONFIG SET {setting} 1"));
@@ -80,10 +148,7 @@ fn timer_stops_while_writes_are_refused() {
         run(&mut server.client(), &["MULTI", create, "HSET k g x", &refuse, "EXEC"]);
         (server, setting)
     });
-    // Another server serves as the clock. Its index takes longer to expire.
-    let clock = start(&[]);
-    run(&mut clock.client(), &["FT.CREATE i TEMPORARY 2 SCHEMA g TAG"]);
-    wait_until("the other index expires", || call(&mut clock.client(), "FT._LIST") == "[]");
+    wait_for_timer(1);
     for (server, setting) in &servers {
         let accept = format!("CONFIG SET {setting} 0");
         assert_replies(&mut server.client(), &[("DBSIZE", ":1"), (&accept, "+OK")]);

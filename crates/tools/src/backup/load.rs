@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use tsubame_base::protocol::parse_i64;
 use tsubame_client::{Client, Slot};
+use tsubame_search::Definition;
 use tsubame_storage::keyspace::ValueRef;
 use tsubame_storage::rdb::{self, Encoder, Format};
 use tsubame_storage::stats::human_bytes;
@@ -64,6 +65,7 @@ pub(super) struct Contents {
     libraries: Vec<Vec<u8>>,
     /// The commands that define the search indexes, in order and without duplicates.
     search_statements: Vec<Vec<Vec<u8>>>,
+    has_temporary_index: bool,
 }
 
 impl Contents {
@@ -103,6 +105,20 @@ impl Contents {
                 "the data of the module type {module}, such as a search index, cannot be restored"
             )
         })
+    }
+
+    /// A timer would run while no application uses the target yet, and delete restored keys.
+    fn record_statement(&mut self, mut args: Vec<Vec<u8>>) {
+        let words = Vec::from_iter(args.iter().map(Vec::as_slice));
+        if let [command @ b"FT.CREATE", name, options @ ..] = &words[..]
+            && let Some(options) = Definition::without_timer(options)
+        {
+            self.has_temporary_index = true;
+            args = [*command, name].into_iter().chain(options).map(Vec::from).collect();
+        }
+        if !self.search_statements.contains(&args) {
+            self.search_statements.push(args);
+        }
     }
 
     fn record_key(&mut self, database: u32, name: &[u8]) {
@@ -198,8 +214,7 @@ impl Contents {
                 self.libraries.retain(|other| *other != code);
                 self.libraries.push(code);
             }
-            Entry::SearchStatement(args) if self.search_statements.contains(&args) => {}
-            Entry::SearchStatement(args) => self.search_statements.push(args),
+            Entry::SearchStatement(args) => self.record_statement(args),
             Entry::Key(key) => {
                 self.record_key(key.database, &key.name);
                 self.space_of(&key.name).values += key.bytes_min as u64;
@@ -353,6 +368,9 @@ impl Target {
                  consumers"
                     .to_owned(),
             );
+        }
+        if contents.has_temporary_index {
+            report.warn("TEMPORARY search indexes become permanent".to_owned());
         }
         let (mut memory, mut device) = (0u64, 0);
         for node in &self.deployment.primaries {
