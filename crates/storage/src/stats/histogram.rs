@@ -49,15 +49,17 @@ impl Histogram {
 /// The sum of all workers' histograms for one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Distribution {
+    /// Empty for a command that was never called, as most are.
     counts: Vec<u64>,
     total: u64,
 }
 
 impl Distribution {
     pub fn sum<'a>(histograms: impl Iterator<Item = &'a Histogram>) -> Self {
-        let mut counts = vec![0; BUCKETS];
-        for histogram in histograms {
-            for (sum, bucket) in counts.iter_mut().zip(histogram.0.get().into_iter().flatten()) {
+        let mut counts = Vec::new();
+        for buckets in histograms.filter_map(|histogram| histogram.0.get()) {
+            counts.resize(BUCKETS, 0);
+            for (sum, bucket) in counts.iter_mut().zip(buckets) {
                 *sum += bucket.load(Ordering::Relaxed);
             }
         }
@@ -166,6 +168,12 @@ mod tests {
         histogram.record(value);
         let sum = Distribution::sum([&histogram].into_iter());
         assert_eq!(sum.percentile(50.0), highest, "{value}");
+    }
+
+    #[test]
+    fn unused_histograms_are_summed_without_an_allocation() {
+        let sum = Distribution::sum([&Histogram::default()].into_iter());
+        assert_eq!((sum.counts.capacity(), sum.percentile(50.0), sum.cumulative()), (0, 0, vec![]));
     }
 
     #[test]
