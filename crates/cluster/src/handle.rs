@@ -38,6 +38,7 @@ pub struct ClusterHandle {
     has_backpressure: AtomicBool,
     /// The [`Ticks`] value at which this node stops accepting writes.
     writable_until: AtomicU64,
+    slot_changes: AtomicU64,
     ticks: Ticks,
     clock: fn() -> Clocks,
 }
@@ -105,6 +106,7 @@ impl ClusterHandle {
             exits_on_save_error: AtomicBool::new(false),
             has_backpressure: AtomicBool::new(false),
             writable_until: AtomicU64::new(0),
+            slot_changes: AtomicU64::new(0),
             ticks: Ticks::new(),
             clock,
         }
@@ -279,6 +281,10 @@ impl ClusterHandle {
                 *save_serial += 1;
                 *unsynced_claim = Some(*save_serial);
             }
+            let has_open_slots = !cluster.migrating().is_empty() || !cluster.importing().is_empty();
+            if slots != owned_slots || has_open_slots {
+                self.slot_changes.fetch_add(1, Ordering::SeqCst);
+            }
             owned_slots.clone_from(slots);
             if matches!(SAVE_MODE.get(), SaveMode::Immediate) {
                 self.fsync_gained_slots(&mut shared);
@@ -290,6 +296,11 @@ impl ClusterHandle {
             }
         }
         save
+    }
+
+    /// Returns a number that stays the same while this node neither gains, loses nor moves a slot.
+    pub fn slot_changes(&self) -> u64 {
+        self.slot_changes.load(Ordering::SeqCst)
     }
 
     /// Writes and fsyncs `nodes.conf` if this node has gained slots. This must precede their

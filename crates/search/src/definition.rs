@@ -9,7 +9,8 @@ use crate::text::{STOP_WORDS, lowercase};
 use crate::words::bad_argument;
 use crate::{Error, Expression, Language, Name, Selection, Synonyms, VectorOptions, Words};
 
-const FIELDS_MAX: usize = 1024;
+/// A power of two.
+pub(crate) const FIELDS_MAX: usize = 1024;
 
 /// A set of text fields is a `u128`.
 const TEXT_FIELDS_MAX: usize = 128;

@@ -28,6 +28,8 @@ pub struct Failure {
     pub reason: String,
 }
 
+const FIELD_COUNT_MASK: u64 = 2 * crate::definition::FIELDS_MAX as u64 - 1;
+
 /// The indexed values of a document.
 pub(crate) struct Extracted<'a> {
     /// One item per field of the schema. `None` if the field is missing.
@@ -36,7 +38,7 @@ pub(crate) struct Extracted<'a> {
     pub language: Language,
     pub expires_at_ms: Option<u64>,
     pub stale_at_ms: Option<u64>,
-    /// Identifies all of the above.
+    /// Identifies all of the above. Its low bits are the length of `fields`.
     pub digest: u64,
 }
 
@@ -62,6 +64,13 @@ pub(crate) struct Extractor<'d> {
     language: Option<Loader<'d>>,
 }
 
+impl Definition {
+    /// Returns `true` if a value passes the filter, and its fields can be indexed.
+    pub fn accepts(&self, key: &[u8], source: &Source) -> bool {
+        Extractor::new(self).extract(key, source).is_ok_and(|document| document.is_some())
+    }
+}
+
 impl<'d> Extractor<'d> {
     pub(crate) fn new(definition: &'d Definition) -> Self {
         let fields = definition.fields.iter().filter(|_| definition.key_type == KeyType::Json);
@@ -85,6 +94,22 @@ impl<'d> Extractor<'d> {
         key: &[u8],
         source: &'a Source,
     ) -> Result<Option<Extracted<'a>>, Failure> {
+        self.extract_fields(key, source, self.definition.fields.len())
+    }
+
+    /// Returns `true` if a document still has this digest. The fields that the schema has gained since
+    /// it was indexed do not count.
+    pub(crate) fn is_unchanged(&self, key: &[u8], source: &Source, digest: u64) -> bool {
+        let document = self.extract_fields(key, source, (digest & FIELD_COUNT_MASK) as usize);
+        document.is_ok_and(|it| it.is_some_and(|it| it.digest == digest))
+    }
+
+    fn extract_fields<'a>(
+        &self,
+        key: &[u8],
+        source: &'a Source,
+        field_count: usize,
+    ) -> Result<Option<Extracted<'a>>, Failure> {
         let (definition, failure) =
             (self.definition, |field, reason| Failure { key: key.into(), field, reason });
         if let Some(filter) = &definition.filter {
@@ -101,8 +126,8 @@ impl<'d> Extractor<'d> {
                 return Ok(None);
             }
         }
-        let (mut fields, mut bytes) = (Vec::with_capacity(definition.fields.len()), 0);
-        for index in 0..definition.fields.len() {
+        let (mut fields, mut bytes) = (Vec::with_capacity(field_count), 0);
+        for index in 0..field_count {
             let values = self.values(index, source).map_err(|it| failure(Some(index), it))?;
             bytes += values.as_ref().map_or(0, Values::bytes);
             if bytes > DOCUMENT_BYTES_MAX || source.is_too_large() {
@@ -266,6 +291,6 @@ impl Extracted<'_> {
             numbers.iter().for_each(|number| mix(&number.to_le_bytes()));
             vectors.iter().for_each(|vector| mix(vector.bytes()));
         }
-        digest
+        digest & !FIELD_COUNT_MASK | self.fields.len() as u64
     }
 }

@@ -156,13 +156,12 @@ impl View {
         }
         let extractor = Extractor::new(self.definition());
         for ((source, key), address) in sources.iter_mut().zip(keys).zip(addresses) {
-            let document = source.as_ref().and_then(|it| extractor.extract(key, it).ok().flatten());
-            if document.as_ref().is_some_and(|it| it.digest == self.digest(*address)) {
+            let digest = self.digest(*address);
+            if source.as_ref().is_some_and(|it| extractor.is_unchanged(key, it, digest)) {
                 continue;
             } else if !cx.accepts_changes {
                 return Err(Error::Changed);
             }
-            drop(document);
             let alone = self.cleared().apply([(key, source.as_ref())], &mut drop);
             if !queries
                 .iter()

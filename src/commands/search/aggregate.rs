@@ -118,10 +118,7 @@ pub(super) fn parse_query(
     args: &Args<'_>,
 ) -> Result<Query, CommandError> {
     let words: Vec<&[u8]> = args.from(3).iter().collect();
-    match Options::parse(Words(&words))? {
-        Options { cursor: Some(_), .. } => Err(error("FT.PROFILE does not support cursor")),
-        mut options => options.common.finish(attempt, index, (args.at(2), true)),
-    }
+    Options::parse(Words(&words))?.common.finish(attempt, index, (args.at(2), true))
 }
 
 /// Returns the ID of the cursor.
@@ -146,10 +143,12 @@ pub(super) fn open_cursor(
 }
 
 pub(super) fn check_cursor_allowed(attempt: &Attempt<'_>) -> CommandResult {
-    match attempt.is_transaction() {
-        true => Err(error("WITHCURSOR is not allowed in MULTI or scripts")),
-        false => Ok(()),
+    if attempt.is_profiled {
+        return Err(error("FT.PROFILE does not support cursor"));
+    } else if attempt.is_transaction() {
+        return Err(error("WITHCURSOR is not allowed in MULTI or scripts"));
     }
+    Ok(())
 }
 
 fn check_cursor_room(attempt: &Attempt<'_>, more_bytes: usize) -> CommandResult {

@@ -59,6 +59,8 @@ pub(super) struct Attempt<'a> {
     pub timeout_ms: Option<u64>,
     /// See [`Context::accepts_changes`].
     pub accepts_changes: bool,
+    /// The query is that of `FT.PROFILE`.
+    pub is_profiled: bool,
     /// The view that documents are compared with, unless this is a transaction.
     pub source: Option<(Arc<Index>, Option<Arc<Snapshot>>)>,
     /// The reason for [`Error::Interrupted`].
@@ -172,6 +174,7 @@ impl<'a> Attempt<'a> {
             started_at: Instant::now(),
             timeout_ms,
             accepts_changes,
+            is_profiled: false,
             source,
             stop,
             memory: TemporaryMemory::default(),

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_base::sys::unix_ms;
-use tsubame_cluster::SLOTS;
 use tsubame_search::{Name, Words};
 use tsubame_storage::keyspace::{Key, Keyspace, SEARCH_DB};
 
@@ -199,14 +198,6 @@ pub(super) struct Edit<'a, 'k> {
     skips_scan: bool,
 }
 
-/// The result of an [`Edit`].
-struct Applied {
-    count: Option<usize>,
-    skips_scan: bool,
-    /// Empty outside a cluster.
-    changes: Entries,
-}
-
 type EditFn = fn(&mut Edit<'_, '_>, &Args<'_>) -> CommandResult;
 
 /// Applies `edit` to the catalog, in a cluster to that of every primary. An error for whose text
@@ -232,8 +223,8 @@ pub(super) fn change(
         Ok(out)
     };
     if !server.is_cluster || cx.is_replay {
-        let result = cx.with_barrier(|ks| apply(&server, ks, (&origin, args), edit))?;
-        return encode(result.map(|it| it.count)).map(|out| cx.reply.raw(&out));
+        let result = cx.with_barrier(|ks| apply(&server, ks, (&origin, args, None), edit))?;
+        return encode(result.map(|it| it.0)).map(|out| cx.reply.raw(&out));
     } else if cx.pending_reply.is_none() {
         return Err(transaction_error());
     }
@@ -267,22 +258,24 @@ fn change_everywhere(
         origin.check(server, &view, &index, true)?;
         sync::purge_everywhere(server, &index, deletion)?;
     }
+    let may_skip_scan =
+        server.is_cluster && view.iter().any(|it| it.eq_ignore_ascii_case(b"SKIPINITIALSCAN"));
     let request = Arc::new((origin, args));
     // A change is repeated if it has lost to a simultaneous one.
     for round in 0..sync::ROUNDS_MAX {
-        let request = request.clone();
+        let (request, announced) = (request.clone(), may_skip_scan.then(rand::random));
+        announced.map_or(Ok(()), |id| sync::announce(server, id))?;
         let result = sync::on_primary(server, move |server, ks| {
-            apply(server, &mut ks.with_db(db), (&request.0, &request.1.view()), edit)
+            apply(server, &mut ks.with_db(db), (&request.0, &request.1.view(), announced), edit)
         });
-        let Applied { count, skips_scan, changes } = match result {
+        let (count, changes) = match result {
             // Only the removal of an alias may have lost.
             Err(CommandError::Raw(text)) if round > 0 && text == UNKNOWN_INDEX => {
                 return Ok(None);
             }
             result => result?,
         };
-        let sent = if skips_scan { sync::send_without_scan(server, &changes) } else { Ok(()) };
-        sent.and_then(|()| sync::sync(server)).map_err(|cause| {
+        sync::sync(server).map_err(|cause| {
             error(format_args!(
                 "ERR The change has not reached all nodes yet, and continues to spread: {cause}"
             ))
@@ -294,12 +287,14 @@ fn change_everywhere(
     Err(error("TRYAGAIN A simultaneous change on another node has replaced this one"))
 }
 
+/// Returns [`Edit::count`], and in a cluster the changed entries. `announced` is the ID for a change
+/// with `SKIPINITIALSCAN`.
 fn apply(
     server: &Arc<Server>,
     ks: &mut Keyspace<'_>,
-    (origin, args): (&Origin, &Args<'_>),
+    (origin, args, announced): (&Origin, &Args<'_>, Option<u64>),
     edit: EditFn,
-) -> Result<Applied, CommandError> {
+) -> Result<(Option<usize>, Entries), CommandError> {
     // An earlier command of the transaction may have flushed the database.
     if server.search.apply_reset(ks) {
         wake_indexer(server);
@@ -309,13 +304,14 @@ fn apply(
     let mut state = Edit { server, ks, origin, catalog, count: None, skips_scan: false };
     edit(&mut state, args)?;
     let Edit { mut catalog, count, skips_scan, .. } = state;
-    let changes = before.map(|before| catalog.record_changes(&before, unix_ms()));
+    let id = announced.filter(|_| skips_scan).unwrap_or_else(rand::random);
+    let changes = before.map(|before| catalog.record_changes(&before, unix_ms(), id));
     replace_indexes(server, catalog);
     match &changes {
         Some(changes) => sync::propagate(ks, changes, skips_scan),
         None => ks.non_key_changed(),
     }
-    Ok(Applied { count, skips_scan, changes: changes.unwrap_or_default() })
+    Ok((count, changes.unwrap_or_default()))
 }
 
 fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -330,14 +326,14 @@ fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Makes a new index receive changes, and scans a small database at once.
-pub(super) fn start_index(server: &Server, ks: &Keyspace<'_>, index: &Index, skips_scan: bool) {
+pub(super) fn start_index(server: &Server, ks: &mut Keyspace<'_>, index: &Index, skips_scan: bool) {
     // Indexes are built after a load, from all keys.
     if server.status.is_rejecting(RejectReason::Loading) {
         return;
     }
     index.start();
     if skips_scan {
-        index.exclude_existing_keys(server.served_slots().unwrap_or_else(|| (0..SLOTS).collect()));
+        index.exclude_existing_keys(ks, slot_changes(server));
     } else if ks.db_len(SEARCH_DB) == 0 {
         index.skip_scan();
     } else {
@@ -409,10 +405,16 @@ pub(super) fn delete_documents(
     ks: &mut Keyspace<'_>,
     (index, is_replay): (&Index, bool),
     deletion: Deletion,
-    is_served: &dyn Fn(u16) -> bool,
+    is_wanted: &dyn Fn(u16) -> bool,
 ) -> CommandResult {
-    let allowed = (deletion != Deletion::Requested).then(|| index.slots_without_older_keys());
-    let is_wanted = |slot| is_served(slot) && allowed.as_ref().is_none_or(|it| it.contains(slot));
+    if deletion != Deletion::Requested && index.may_have_older_keys(slot_changes(server)) {
+        tracing::info!(
+            "Keeping the documents of the TEMPORARY index {}: it may have keys that SKIPINITIALSCAN \
+             has excluded",
+            index.name.escape_ascii()
+        );
+        return Ok(());
+    }
     let view = server.search.private_view(index, ks, 1, is_replay)?;
     let names: Vec<Name> =
         view.ok_or_else(|| building_error(server, index))?.keys().map(Name::from).collect();
@@ -423,6 +425,10 @@ pub(super) fn delete_documents(
         }
     }
     Ok(())
+}
+
+fn slot_changes(server: &Server) -> u64 {
+    server.sharding().map_or(0, |cluster| cluster.slot_changes())
 }
 
 fn add_alias(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {

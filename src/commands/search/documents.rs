@@ -1,9 +1,10 @@
 //! FT.GET, FT.MGET and FT.DEL. Redis has deprecated them, but its clients still have their methods.
 
+use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 
 use tsubame_base::protocol::Args;
-use tsubame_search::{Definition, KeyType, Source, View};
+use tsubame_search::{Definition, KeyType, Source};
 use tsubame_storage::keyspace::SEARCH_DB;
 use tsubame_types::hash::Hash;
 
@@ -15,6 +16,9 @@ use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, KeyFlags, KeySpec,
     ReadsValues, Run,
 };
+
+/// The cost of looking for one field of the schema in a hash.
+const STEPS_PER_FIELD: usize = 10;
 
 static GET: CommandSpec = CommandSpec {
     name: "ft.get",
@@ -63,6 +67,7 @@ fn get(cx: &mut Cx<'_>, args: &Args<'_>, is_list: bool) -> CommandResult {
     let definition = open(cx, args)?;
     let has_hashes = definition.key_type == KeyType::Hash && cx.ks.db == SEARCH_DB;
     let (expiry_cutoff_ms, now_ms, mut steps) = (cx.ks.expiry_cutoff_ms(), cx.ks.now_ms, 0);
+    let mut checked = HashMap::new();
     if is_list {
         cx.reply.array(args.len() - 2);
     }
@@ -75,12 +80,20 @@ fn get(cx: &mut Cx<'_>, args: &Args<'_>, is_list: bool) -> CommandResult {
         };
         steps += hash.len();
         offload_if_expensive(steps, cx.can_offload)?;
-        let source = cx.server.search.copy_hash(hash, &definition, now_ms);
-        let bytes = source.as_ref().map_or(0, Source::heap_bytes);
-        steps += if definition.may_check_long(bytes) { OFFLOAD_THRESHOLD } else { bytes };
-        offload_if_expensive(steps, cx.can_offload)?;
-        let alone = [(name, source.as_ref())].into_iter();
-        if View::new(definition.clone()).apply(alone, &mut drop).is_empty() {
+        let is_document = match checked.entry(name) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(unknown) => {
+                let source = cx.server.search.copy_hash(hash, &definition, now_ms);
+                let bytes = source.as_ref().map_or(0, Source::heap_bytes);
+                steps += match definition.may_check_long(bytes) {
+                    true => OFFLOAD_THRESHOLD,
+                    false => bytes + STEPS_PER_FIELD * definition.fields.len(),
+                };
+                offload_if_expensive(steps, cx.can_offload)?;
+                *unknown.insert(source.is_some_and(|source| definition.accepts(name, &source)))
+            }
+        };
+        if !is_document {
             cx.reply.null();
             continue;
         }

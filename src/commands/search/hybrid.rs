@@ -161,10 +161,8 @@ pub(super) fn parse_query(
     args: &Args<'_>,
 ) -> Result<Query, CommandError> {
     let words: Vec<&[u8]> = args.from(2).iter().collect();
-    match Options::parse(Words(&words))? {
-        Options { cursor: Some(_), .. } => Err(error("FT.PROFILE does not support cursor")),
-        mut options => options.common.finish(attempt, index, (options.text, true)),
-    }
+    let mut options = Options::parse(Words(&words))?;
+    options.common.finish(attempt, index, (options.text, true))
 }
 
 impl<'a> Options<'a> {

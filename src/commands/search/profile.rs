@@ -66,6 +66,7 @@ pub(super) fn profile(
     let command = [name.as_bytes(), args.at(1)].into_iter().chain(words.0.iter().copied());
     let (command, started, mut results) =
         (OwnedArgs::from_slices(command), Instant::now(), Vec::new());
+    attempt.is_profiled = true;
     if !matches!(attempt.role, Role::Shard(_)) {
         handler(attempt, &command.view(), &mut Reply::new(&mut results, reply.version()))?;
     }

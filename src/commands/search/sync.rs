@@ -35,6 +35,9 @@ const PAUSE_WAIT: Duration = Duration::from_secs(5);
 /// After a longer interval, the server has been stalled.
 const CRON_INTERVAL_MAX_MS: u64 = 2000;
 
+/// A change that fails leaves its announcement behind.
+const ANNOUNCEMENTS_MAX: usize = 1024;
+
 const SKIP_SCAN: &str = "SKIPINITIALSCAN";
 
 const INTERNAL: Flags = Flags::NOSCRIPT.union(Flags::NO_MULTI);
@@ -43,10 +46,10 @@ static CATALOG: CommandSpec = CommandSpec {
     name: "ft._catalog",
     summary: "Internal command that returns the search definitions of a node, unless they have a digest.",
     complexity: "O(N) where N is the size of the definitions.",
-    arity: Arity::Exactly(2),
+    arity: Arity::AtLeast(2),
     flags: READ.flags.union(INTERNAL),
     acl: READ.acl.union(Acl::ADMIN),
-    args: &[Arg::string("digest")],
+    args: &[Arg::string("digest"), Arg::string("change").optional()],
     tips: &["nondeterministic_output"],
     is_system: true,
     run: Run::Local(catalog),
@@ -98,13 +101,7 @@ pub fn cron(executor: &Executor, elapsed_ms: u64) {
     let (catalog, map) = (server.search.catalog(), server.sharding().map(|it| it.map()));
     if catalog.is_empty() {
         return;
-    } else if let Some(map) = &map
-        && catalog.indexes().any(|index| index.definition().skips_scan)
-    {
-        let foreign = (0..SLOTS).filter(|slot| !map.is_owned_by_my_shard(*slot)).collect();
-        catalog.indexes().for_each(|index| index.forget_slots(&foreign));
-    }
-    if server.replication.is_replica() {
+    } else if server.replication.is_replica() {
         // The queries go to the primary.
         return catalog.indexes().for_each(|index| index.touch());
     }
@@ -183,9 +180,7 @@ pub(super) fn sync_while(
         for answer in &answers {
             let entries = Entries::decode(answer)?;
             if !search.catalog().newer(entries.clone()).is_empty() {
-                on_primary(server, move |server, ks| {
-                    apply_entries(server, ks, entries.clone(), false)
-                })?;
+                on_primary(server, move |server, ks| receive(server, ks, entries.clone()))?;
             }
             all_known &= *answer == search.catalog().entries().encode();
         }
@@ -196,10 +191,11 @@ pub(super) fn sync_while(
     Err(error("TRYAGAIN The search indexes are being changed on other nodes"))
 }
 
-/// Sends a change with `SKIPINITIALSCAN` to the other primaries. A node that learns of it in any other
-/// way must scan, because it may have missed later writes. Blocks.
-pub(super) fn send_without_scan(server: &Arc<Server>, changes: &Entries) -> CommandResult {
-    let words = [MERGE.name.as_bytes(), &changes.encode(), SKIP_SCAN.as_bytes()];
+/// Tells the other primaries that the change with this ID will have `SKIPINITIALSCAN`. A node that has
+/// not been told must scan, because it may have missed writes that followed the change. Blocks.
+pub(super) fn announce(server: &Arc<Server>, id: u64) -> CommandResult {
+    let digest = server.search.catalog().digest().to_string();
+    let words = [CATALOG.name.as_bytes(), digest.as_bytes(), &id.to_le_bytes()];
     ask(server, &words, &mut || !server.is_stopping()).map(drop)
 }
 
@@ -283,24 +279,33 @@ fn ask(
         .unwrap_or_else(|| Err(error("TRYAGAIN The other nodes cannot be asked")))
 }
 
-/// `FT._CATALOG digest`
+/// `FT._CATALOG digest [change]`. See [`announce`] for the ID of a change.
 fn catalog(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_all_keys(cx, args, false)?;
+    if args.len() > 2 {
+        let id = args.at(2).try_into().map_err(|_| CommandError::Syntax)?;
+        let mut announced = cx.server.search.announced.lock();
+        if announced.len() == ANNOUNCEMENTS_MAX {
+            announced.remove(0);
+        }
+        announced.push(u64::from_le_bytes(id));
+    }
     let catalog = Arc::clone(&cx.server.search.catalog());
     let is_same = args.at(1) == catalog.digest().to_string().as_bytes();
     cx.reply.bulk(&if is_same { Vec::new() } else { catalog.entries().encode() });
     Ok(())
 }
 
-/// `FT._MERGE entries [SKIPINITIALSCAN]`
+/// `FT._MERGE entries [SKIPINITIALSCAN]`. Only the log has the option.
 fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_all_keys(cx, args, true)?;
-    let skips_scan = match args.len() {
-        2 => false,
-        3 if args.is(2, "skipinitialscan") => true,
+    let entries = Entries::decode(args.at(1))?;
+    match args.len() {
+        2 if !cx.is_replay() => receive(cx.server, &mut cx.ks, entries)?,
+        2 => apply_entries(cx.server, &mut cx.ks, entries, false)?,
+        3 if args.is(2, "skipinitialscan") => apply_entries(cx.server, &mut cx.ks, entries, true)?,
         _ => return Err(CommandError::Syntax),
-    };
-    apply_entries(cx.server, &mut cx.ks, Entries::decode(args.at(1))?, skips_scan)?;
+    }
     cx.reply.bulk(b"");
     Ok(())
 }
@@ -311,6 +316,15 @@ fn purge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let slots = purge_own(cx.server, &mut cx.ks, args)?;
     cx.reply.bulk(slots.as_bytes());
     Ok(())
+}
+
+/// Applies the entries of another primary.
+fn receive(server: &Arc<Server>, ks: &mut Keyspace<'_>, mut entries: Entries) -> CommandResult {
+    let announced = entries.extract(&server.search.announced.lock());
+    if !announced.is_empty() {
+        apply_entries(server, ks, announced, true)?;
+    }
+    apply_entries(server, ks, entries, false)
 }
 
 fn apply_entries(

@@ -24,7 +24,7 @@ const DELETED_MAX: usize = 10_000;
 /// The number of versions that an entry remembers.
 const HISTORY_MAX: usize = 32;
 
-/// A time in Unix milliseconds, and a random number.
+/// A time in Unix milliseconds, and the random ID of a change.
 type Version = (u64, u64);
 
 /// The version of an entry, followed by those that it derives from.
@@ -39,6 +39,14 @@ pub struct Entries(BTreeMap<Name, Entry>);
 impl Entries {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Removes and returns the entries whose latest change has one of these IDs.
+    pub fn extract(&mut self, ids: &[u64]) -> Self {
+        let has_id = |it: &(Name, Entry)| it.1.0.first().is_some_and(|last| ids.contains(&last.1));
+        let found;
+        (found, self.0) = std::mem::take(&mut self.0).into_iter().partition(has_id);
+        Self(found)
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -88,13 +96,13 @@ impl Catalog {
     }
 
     /// Gives a new version to each entry that differs from `before`, and returns those.
-    pub fn record_changes(&mut self, before: &Entries, now_ms: u64) -> Entries {
+    pub fn record_changes(&mut self, before: &Entries, now_ms: u64, id: u64) -> Entries {
         let mut changes = self.entries().0;
         before.0.keys().for_each(|key| _ = changes.entry(key.clone()).or_default());
         changes.retain(|key, entry| before.0.get(key).map_or(&[][..], |it| &it.1) != entry.1);
         for (key, (history, _)) in &mut changes {
             let time = history.first().map_or(0, |last| last.0.saturating_add(1)).max(now_ms);
-            history.insert(0, (time, rand::random()));
+            history.insert(0, (time, id));
             history.truncate(HISTORY_MAX);
             self.versions.insert(key.clone(), history.clone());
         }

@@ -13,11 +13,10 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use tsubame_base::sys::{TemporaryMemory, unix_ms};
-use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_search::{
     Aggregation, Definition, Failure, FieldKind, LinkStep, Linked, Merge, Merged, Name, View,
 };
-use tsubame_storage::keyspace::{Key, Keyspace, Store};
+use tsubame_storage::keyspace::{ChangedDocuments, Key, Keyspace, Store};
 use tsubame_storage::tier::ColdReadError;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -62,8 +61,8 @@ pub struct Index {
     writer: Mutex<Writer>,
     /// `None` once all existing keys have been queued.
     pub(super) scan: Mutex<Option<Scan>>,
-    /// See [`Index::slots_without_older_keys`].
-    excluding_slots: Mutex<Option<Box<SlotSet>>>,
+    /// The argument of [`Index::exclude_existing_keys`], until a scan adds those keys.
+    excludes_since: Mutex<Option<u64>>,
     pub failures: Mutex<Failures>,
     pub cursors: Mutex<HashMap<u64, Cursor>>,
     /// The number of queries, by dialect.
@@ -179,7 +178,7 @@ impl Index {
             published: ArcSwap::from_pointee(snapshot),
             writer: Mutex::default(),
             scan: Some(Scan::default()).into(),
-            excluding_slots: Mutex::default(),
+            excludes_since: Mutex::default(),
             failures: Mutex::default(),
             cursors: Mutex::default(),
             uses: Default::default(),
@@ -241,27 +240,32 @@ impl Index {
         self.finish_scan(&mut self.scan.lock());
     }
 
-    /// Like [`Index::skip_scan`], at the creation of an index with `SKIPINITIALSCAN`. `slots` are
-    /// those that this node serves.
-    pub fn exclude_existing_keys(&self, slots: SlotSet) {
-        *self.excluding_slots.lock() = Some(slots.into());
+    /// Like [`Index::skip_scan`], at the creation of an index with `SKIPINITIALSCAN`. In a cluster,
+    /// `slot_changes` counts the changes of the slots of this node.
+    pub fn exclude_existing_keys(&self, ks: &mut Keyspace<'_>, slot_changes: u64) {
+        ks.effects.documents.hide_from(self.id());
+        *self.excludes_since.lock() = Some(slot_changes);
         self.skip_scan();
     }
 
-    /// Returns the slots in which the index certainly has no key that `SKIPINITIALSCAN` has excluded.
-    /// Such keys enter it with a rebuild, and when their slot arrives from another node.
-    pub fn slots_without_older_keys(&self) -> SlotSet {
-        match self.definition().skips_scan {
-            true => self.excluding_slots.lock().as_deref().cloned().unwrap_or_default(),
-            false => (0..SLOTS).collect(),
-        }
+    /// Returns `true` if the index may have keys that `SKIPINITIALSCAN` has excluded. They enter it
+    /// with a scan, and when they arrive from another node.
+    pub fn may_have_older_keys(&self, slot_changes: u64) -> bool {
+        self.definition().skips_scan && *self.excludes_since.lock() != Some(slot_changes)
     }
 
-    /// Removes the slots of other shards from [`Index::slots_without_older_keys`].
-    pub fn forget_slots(&self, foreign: &SlotSet) {
-        if let Some(slots) = &mut *self.excluding_slots.lock() {
-            **slots = slots.difference(foreign);
-        }
+    /// Returns the names of the changes that this index receives.
+    pub(super) fn changed_names<'a>(
+        &self,
+        documents: &'a ChangedDocuments,
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let excludes = documents.has_hidden_names() && self.excludes_since.lock().is_some();
+        documents.names(excludes.then(|| self.id()))
+    }
+
+    /// Differs between all indexes that exist at one time.
+    fn id(&self) -> usize {
+        std::ptr::from_ref(self).addr()
     }
 
     /// Returns a view with all changes that have been committed. May block.
@@ -418,7 +422,7 @@ impl Index {
         self.redefine(definition, statement);
         match *scan {
             None if skips_scan => self.finish_scan(&mut scan),
-            _ => (*scan, *self.excluding_slots.lock()) = (Some(Scan::default()), None),
+            _ => (*scan, *self.excludes_since.lock()) = (Some(Scan::default()), None),
         }
     }
 

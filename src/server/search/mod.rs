@@ -35,6 +35,8 @@ pub struct SearchIndexes {
     pub synced_map_version: AtomicU64,
     /// A background job compares the catalog with theirs, or deletes expired indexes.
     pub has_job: AtomicBool,
+    /// The IDs of the coming changes that have `SKIPINITIALSCAN`, oldest first.
+    pub announced: Mutex<Vec<u64>>,
 }
 
 /// The background thread, as the workers see it.
@@ -52,9 +54,18 @@ pub struct Indexer {
 
 impl SearchIndexes {
     pub fn new(json: JsonType) -> Self {
-        let (catalog, backlogged, has_group, indexer, synced_map_version, has_job) =
+        let (catalog, backlogged, has_group, indexer, synced_map_version, has_job, announced) =
             Default::default();
-        Self { catalog, json, backlogged, has_group, indexer, synced_map_version, has_job }
+        Self {
+            catalog,
+            json,
+            backlogged,
+            has_group,
+            indexer,
+            synced_map_version,
+            has_job,
+            announced,
+        }
     }
 
     pub fn catalog(&self) -> Guard<Arc<Catalog>> {
@@ -93,6 +104,7 @@ impl SearchIndexes {
     /// That can no longer be rolled back. Returns `true` if it has.
     pub fn apply_reset(&self, ks: &mut Keyspace<'_>) -> bool {
         let Some(reset) = ks.effects.documents.reset.take() else { return false };
+        self.announced.lock().clear();
         let catalog = match reset {
             DatabaseReset::Flushed => self.catalog().flushed(),
             DatabaseReset::Swapped => self.catalog().emptied(),
@@ -111,7 +123,12 @@ impl SearchIndexes {
             if ks.is_latched(&key) { keys.push(key) } else { later.push(key.bytes.to_vec()) }
         }
         for index in self.catalog().indexes().filter(|index| index.has_started()) {
-            let changes = index.capture(self.json, ks, &keys);
+            let changes = if documents.has_hidden_names() {
+                let own = index.changed_names(&documents).map(Key::new);
+                index.capture(self.json, ks, &Vec::from_iter(own.filter(|key| ks.is_latched(key))))
+            } else {
+                index.capture(self.json, ks, &keys)
+            };
             if !changes.is_empty() && index.push(changes, &self.backlogged) {
                 self.indexer.wake();
             }

@@ -139,8 +139,7 @@ impl SearchIndexes {
         {
             let snapshot = index.refresh(self, ks.store);
             snapshot.read_error.clone().map_or(Ok(()), Err)?;
-            let written = documents.keys.view();
-            let keys = snapshot.view.stale_keys(ks.now_ms).chain(written.iter());
+            let keys = snapshot.view.stale_keys(ks.now_ms).chain(index.changed_names(documents));
             (snapshot.view.clone(), keys.map(Name::from).collect())
         } else if is_replay || ks.db_len(SEARCH_DB) <= PRIVATE_SCAN_KEYS_MAX {
             let dbs = (0..ks.store.shards.count()).map(|shard| ks.shard(shard).db(SEARCH_DB));

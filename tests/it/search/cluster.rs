@@ -221,6 +221,25 @@ fn skipinitialscan_applies_to_all_primaries_and_their_replicas() {
 }
 
 #[test]
+fn skipinitialscan_holds_while_other_commands_spread_the_definition() {
+    let (cluster, is_done) = (form(2, 2, ""), AtomicBool::new(false));
+    let [first, second] = &mut [0, 1].map(|node| cluster.nodes[node].client());
+    run(second, &["HSET a g x"]);
+    let found = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                call(second, "FT._LIST");
+            }
+        });
+        let lines = ["FT.CREATE i SKIPINITIALSCAN SCHEMA g TAG", "FT.SEARCH i *", "FT.DROPINDEX i"];
+        let found = Vec::from_iter((0..20).map(|_| lines.map(|line| call(first, line))));
+        is_done.store(true, Ordering::Relaxed);
+        found
+    });
+    assert!(found.iter().all(|replies| *replies == ["+OK", "[:0]", "+OK"]), "{found:?}");
+}
+
+#[test]
 fn timeout_ends_the_wait_for_a_stopped_primary() {
     let cluster = form(2, 2, "");
     let client = &mut cluster.nodes[0].client();

@@ -185,3 +185,22 @@ fn cursor_returns_each_document_once_while_they_are_rewritten() {
     expected.push(r#"["n", "999", "t", "common"]"#.to_owned());
     assert_eq!(rows, expected);
 }
+
+#[test]
+fn cursor_keeps_the_documents_that_an_added_field_has_skipped() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    run(client, &[CREATE]);
+    super::fill(client, 300);
+    run(client, &["FT.ALTER i SKIPINITIALSCAN SCHEMA ADD x NUMERIC"]);
+    let load = "FT.AGGREGATE i * LOAD 1 @t WITHCURSOR COUNT 1";
+    assert!(
+        call(client, &load.replace("AGGREGATE i", "PROFILE i AGGREGATE QUERY")).starts_with('-')
+    );
+    assert!(super::index_info(client, "cursor_stats").ends_with("index_total, :0]"));
+    let first = call(client, load);
+    let cursor = first.trim_end_matches(']').rsplit(':').next().expect("an ID");
+    run(client, &["HSET d:other n 1"]);
+    let rest = call(client, &format!("FT.CURSOR READ i {cursor} COUNT 1000"));
+    assert_eq!(rest.matches("common").count(), 299);
+}

@@ -4,7 +4,7 @@ use tsubame_storage::keyspace::key_slot;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cluster::form;
-use super::{count, index_info, run, start};
+use super::{count, index_info, keys, run, start};
 use crate::backup::Storage;
 use crate::strong::Cluster;
 use crate::support::commands::{assert_replies, call};
@@ -67,7 +67,7 @@ fn timer_deletes_only_keys_that_the_index_was_created_for() {
     run(&mut source.client(), &[create, "HSET k g x"]);
     run(client, &[create]);
     assert_eq!(index_info(client, "temporary"), ":999");
-    import::fail(&server, &source, "--replace", "could delete imported keys");
+    import::fail(&server, &source, "--replace", "could delete the new keys");
     run(client, &["FT.DROPINDEX i"]);
     import::succeed(&server, &source, "");
     assert_replies(client, &[("FT.DROPINDEX i", "+OK"), ("DBSIZE", ":1")]);
@@ -92,15 +92,45 @@ fn keys_that_skipinitialscan_has_excluded_are_never_deleted() {
 }
 
 #[test]
+fn write_before_the_index_or_with_a_rollback_adds_no_excluded_key() {
+    let server = start(&["--busy-reply-threshold", "600000"]);
+    let (client, mut script) = (&mut server.client(), server.client());
+    run(client, &["HSET old g x", "FT.CREATE other SCHEMA g TAG", "MULTI", "HSET before g x"]);
+    run(client, &["HSET new g x", "FT.CREATE i TEMPORARY 999 SKIPINITIALSCAN SCHEMA g TAG"]);
+    run(client, &["HSET new g y", "EXEC"]);
+    let id = call(&mut script, "CLIENT ID");
+    let body = "redis.call('HSET', KEYS[1], 'g', 'y') redis.log(redis.LOG_WARNING, 'has written') \
+        while true do end";
+    script.send(&["EVAL", body, "1", "old"]).expect("sent");
+    wait_until("the script runs", || server.log().contains("has written"));
+    run(client, &[&format!("CLIENT KILL ID {}", &id[1..])]);
+    assert_eq!(call(client, "HGET old g"), r#""x""#);
+    assert_eq!(keys(client, "*"), "new");
+}
+
+#[test]
+fn key_that_returns_from_an_aborted_migration_is_not_deleted() {
+    let cluster = form(2, 2, "");
+    let (client, slot) = (&mut cluster.nodes[0].client(), key_slot(b"b"));
+    run(client, &["HSET b g x", "FT.CREATE i TEMPORARY 999 SKIPINITIALSCAN SCHEMA g TAG"]);
+    run(client, &[&format!("CLUSTER SETSLOT {slot} MIGRATING {}", cluster.id(1)), "HSET b g y"]);
+    run(client, &[&format!("CLUSTER SETSLOT {slot} STABLE"), "FT.DROPINDEX i"]);
+    assert_eq!(call(client, "DBSIZE"), ":1");
+}
+
+#[test]
 fn excluded_key_is_not_deleted_after_its_slot_has_moved() {
     let cluster = form(2, 2, "");
     let [first, second] = &mut [0, 1].map(|node| cluster.nodes[node].client());
     run(first, &["HSET {b}old g x", "FT.CREATE i TEMPORARY 999 SKIPINITIALSCAN SCHEMA g TAG"]);
     run(second, &["HSET {a}new g x"]);
+    assert_replies(first, &[("FT.DROPINDEX i", "+OK"), ("DBSIZE", ":1")]);
+    assert_eq!(call(second, "DBSIZE"), ":0");
+    run(first, &["FT.CREATE i TEMPORARY 999 SKIPINITIALSCAN SCHEMA g TAG"]);
     let slot = key_slot(b"b");
     run(first, &[&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", cluster.id(1))]);
     cluster.wait_for_reply(0, "GET b", "-MOVED");
-    cluster.wait_for_reply(1, "FT.SEARCH i * NOCONTENT", "[:2");
+    cluster.wait_for_reply(1, "FT.SEARCH i * NOCONTENT", "[:1");
     cluster.wait_for_reply(0, "FT.DROPINDEX i", "+OK");
     assert_eq!(call(second, "KEYS *"), r#"["{b}old"]"#);
 }
@@ -112,6 +142,9 @@ fn restored_index_has_no_timer() {
     run(&mut source.client(), &[create, "HSET k g x", "SAVE"]);
     let file = source.dir().join("dump.rdb");
     let restore = format!("restore {} --to 127.0.0.1:{}", file.display(), target.port);
+    run(&mut target.client(), &[create]);
+    assert!(Storage::directory().run(&restore)["error"].to_string().contains("Drop it first"));
+    run(&mut target.client(), &["FT.DROPINDEX i"]);
     assert!(Storage::directory().succeed(&restore)["warnings"].to_string().contains("permanent"));
     let client = &mut target.client();
     assert_eq!(count(client, "*"), 1);

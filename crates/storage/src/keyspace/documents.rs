@@ -1,6 +1,8 @@
 //! Records which keys a section has changed, for the search indexes. They are outside the shards,
 //! and read the new values when the section commits. See `docs/internals/search.md`.
 
+use std::ops::Range;
+
 use tsubame_base::protocol::OwnedArgs;
 
 use super::key::Key;
@@ -18,6 +20,11 @@ pub struct ChangedDocuments {
     pub reset: Option<DatabaseReset>,
     /// Whether either of the above has anything.
     has_any: bool,
+    /// The positions in `keys` that must not add an existing key to an index that has excluded it. Each
+    /// range is for the index with an ID, or for all.
+    hidden: Vec<(Range<usize>, Option<usize>)>,
+    /// The length of `keys` at the start of the running transaction.
+    undo_start: Option<usize>,
 }
 
 /// A change to the whole database. A flush outweighs a swap.
@@ -40,9 +47,43 @@ impl ChangedDocuments {
 
     pub fn push(&mut self, name: &[u8]) {
         let keys = self.keys.view();
-        if keys.len().checked_sub(1).is_none_or(|last| keys.at(last) != name) {
+        let last = keys.len().checked_sub(1).filter(|_| self.hidden.is_empty());
+        if last.is_none_or(|last| keys.at(last) != name) {
             self.keys.push(name);
             self.has_any = true;
+        }
+    }
+
+    /// Hides the names so far from a new index, whose ID this is.
+    pub fn hide_from(&mut self, index_id: usize) {
+        if self.has_any {
+            self.hidden.push((0..self.keys.view().len(), Some(index_id)));
+        }
+    }
+
+    pub fn has_hidden_names(&self) -> bool {
+        !self.hidden.is_empty()
+    }
+
+    /// Returns all names, or with an ID those that are not hidden from that index.
+    pub fn names(&self, index_id: Option<usize>) -> impl Iterator<Item = &[u8]> {
+        let is_hidden = move |at: &usize| {
+            let mut ranges = self.hidden.iter().filter(|it| it.1.is_none() || it.1 == index_id);
+            index_id.is_some() && ranges.any(|it| it.0.contains(at))
+        };
+        let keys = self.keys.view();
+        (0..keys.len()).filter(move |at| !is_hidden(at)).map(move |at| keys.at(at))
+    }
+
+    #[inline]
+    pub(super) fn begin_undo(&mut self) {
+        self.undo_start = Some(if self.has_any { self.keys.view().len() } else { 0 });
+    }
+
+    pub(super) fn roll_back(&mut self) {
+        self.reset = None;
+        if let Some(start) = self.undo_start.take().filter(|_| self.has_any) {
+            self.hidden.push((start..self.keys.view().len(), None));
         }
     }
 
@@ -51,7 +92,8 @@ impl ChangedDocuments {
             ..=KEPT_BYTES_MAX => self.keys.clear(),
             _ => self.keys = OwnedArgs::default(),
         }
-        (self.reset, self.has_any) = (None, false);
+        self.hidden.clear();
+        (self.reset, self.has_any, self.undo_start) = (None, false, None);
     }
 }
 

@@ -172,6 +172,7 @@ impl Keyspace<'_> {
     pub fn begin_undo(&mut self) {
         debug_assert!(!self.effects.undo.is_active && self.effects.undo.records.is_empty());
         self.effects.undo.ready_before = self.effects.ready.len();
+        self.effects.documents.begin_undo();
         self.effects.undo.is_active = true;
         self.effects.cold_values.changed_bytes = 0;
     }
@@ -352,7 +353,7 @@ impl Keyspace<'_> {
                 }
             }
         }
-        self.effects.documents.reset = None;
+        self.effects.documents.roll_back();
         while let Some((a, b)) = self.effects.undo.swaps.pop() {
             (0..self.store.shards.count()).for_each(|shard| self.shard_mut(shard).swap(a, b));
         }

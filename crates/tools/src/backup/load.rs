@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use super::rdb_file::{Entry, Key, LARGE_BYTES, LargeValues, Piece, RdbFile};
 use crate::common::commands::{run_commands, take_command};
 use crate::common::{Deployment, Error, Report, Result, Session};
+use crate::import::indexes::check_timers;
 
 /// A batch is sent when it reaches either limit.
 const BATCH_KEYS: usize = 1000;
@@ -233,13 +234,16 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Fails if the target has keys.
+    /// Fails if the target has keys or a `TEMPORARY` search index.
     pub(super) async fn connect(session: &Session, address: &str) -> Result<Self> {
         let deployment = Deployment::connect(session.connector.clone(), address).await?;
         for node in &deployment.primaries {
             if node.info("persistence").await?.number("loading") == 1 {
                 return Err(Error::Other(format!("{} is still loading its data", node.address)));
             }
+        }
+        if let Some(problem) = check_timers(&deployment.primaries[0]).await? {
+            return Err(Error::Other(problem));
         }
         match deployment.key_count().await? {
             0 => Ok(Self { deployment, clients: BTreeMap::new() }),

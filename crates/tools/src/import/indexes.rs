@@ -108,18 +108,30 @@ pub(super) async fn check(
         );
     }
     let Some(node) = target.map(|it| &it.primaries[0]) else { return Ok(None) };
+    if let Some(problem) = check_timers(node).await? {
+        return Ok(Some(problem));
+    }
     for name in list(node).await?.unwrap_or_default() {
         let (own, shown) = (read_index(node, &name).await?, name.escape_ascii());
-        if own.as_ref().is_some_and(|own| own.is_temporary) {
-            return Ok(Some(format!(
-                "the target has the TEMPORARY search index \"{shown}\", which could delete imported \
-                 keys. Drop it first"
-            )));
-        } else if let Some(wanted) = indexes.get(&name).filter(|_| !replaces)
+        if let Some(wanted) = indexes.get(&name).filter(|_| !replaces)
             && own.is_none_or(|own| own.definition != wanted.definition)
         {
             return Ok(Some(format!(
                 "the target has another search index \"{shown}\". Use --replace to overwrite it"
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns a problem if a node that is to receive keys has a temporary index.
+pub(crate) async fn check_timers(node: &Node) -> Result<Option<String>> {
+    for name in list(node).await?.unwrap_or_default() {
+        if read_index(node, &name).await?.is_some_and(|index| index.is_temporary) {
+            return Ok(Some(format!(
+                "the target has the TEMPORARY search index \"{}\", which could delete the new keys. \
+                 Drop it first",
+                name.escape_ascii()
             )));
         }
     }

@@ -12,7 +12,7 @@ mod dump;
 mod export;
 mod feed;
 mod functions;
-mod indexes;
+pub(crate) mod indexes;
 mod losses;
 mod payloads;
 mod preflight;
