@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tsubame_base::sys::unix_ms;
 
 use super::restart::{AOF, starts_from_checkpoint, stop};
@@ -369,11 +370,13 @@ fn failing_archive_leaves_the_chunks_on_the_device() {
 /// Makes the archive unreachable while `work` runs.
 fn during_outage(storage: &Storage, work: impl FnOnce()) {
     let (store, away) = (storage.dir.join("store"), storage.dir.join("away"));
-    std::fs::rename(&store, &away).expect("the archive exists");
-    std::fs::write(&store, "not a directory").expect("the directory is writable");
+    std::fs::write(&away, "not a directory").expect("the directory is writable");
+    // The server would create the directory again if its name were free for a moment.
+    let exchange = || renameat_with(CWD, &store, CWD, &away, RenameFlags::EXCHANGE);
+    exchange().expect("the archive exists");
     work();
-    std::fs::remove_file(&store).expect("the file exists");
-    std::fs::rename(away, store).expect("the directory is writable");
+    exchange().expect("both names exist");
+    std::fs::remove_file(away).expect("the file exists");
 }
 
 #[test]
