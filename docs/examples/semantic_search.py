@@ -33,6 +33,8 @@ def embed(text: str) -> bytes:
 
 
 def load(server: redis.Redis) -> None:
+    if not (DOCS / "search.md").exists():
+        sys.exit(f"The guides are not in {DOCS}. Run this file where it is, in docs/examples.")
     for page in DOCS.glob("*.md"):
         for number, text in enumerate(page.read_text().split("\n\n")):
             if len(text) > 100 and text[0].isalpha():
