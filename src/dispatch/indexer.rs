@@ -7,11 +7,13 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
+use tsubame_base::sys::TemporaryMemory;
+
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, on_worker};
 use super::transaction::offload::{Pool, spawn_on_pool};
 use crate::server::command::Stop;
-use crate::server::search::{Catalog, Index};
+use crate::server::search::{Catalog, Index, query_bytes_max};
 use crate::server::{RejectReason, Server};
 use crate::session::Message;
 
@@ -101,8 +103,11 @@ fn run(server: &Arc<Server>) {
 
 /// Does the work that is due for one index.
 fn maintain(server: &Arc<Server>, index: &Arc<Index>) -> Due {
-    let before = index.snapshot();
+    let before = Arc::downgrade(&index.snapshot());
     let scan = advance_scan(server, index);
+    // Building a segment takes several times its size.
+    let allocated = TemporaryMemory::default();
+    let _scratch = server.memory.accounting.scratch_thread(&allocated);
     let after = index.refresh(&server.search, &server.engine.store);
     if let Some(merge) = index.merge() {
         let index = index.clone();
@@ -119,10 +124,19 @@ fn maintain(server: &Arc<Server>, index: &Arc<Index>) -> Due {
             server.search.indexer.wake();
         });
     }
+    let is_urgent = server.search.has_urgent_changes() && !index.is_current(&after);
+    let (has_changed, has_error) =
+        (before.as_ptr() != Arc::as_ptr(&after), after.read_error.is_some());
+    drop(after);
+    let has_cursors = index.close_idle_cursors();
+    let extra_bytes =
+        query_bytes_max(&server.config) / server.search.catalog().indexes().len().max(1);
+    let has_garbage = index.free_replaced_segments(extra_bytes);
     match () {
-        () if server.search.has_urgent_changes() && !index.is_current(&after) => Due::Now,
-        () if index.close_idle_cursors() || after.read_error.is_some() => scan.min(Due::Later),
-        () if !Arc::ptr_eq(&before, &after) => scan.min(Due::Soon),
+        () if is_urgent => Due::Now,
+        () if has_cursors || has_error => scan.min(Due::Later),
+        () if has_changed => scan.min(Due::Soon),
+        () if has_garbage => scan.min(Due::Later),
         () => scan,
     }
 }

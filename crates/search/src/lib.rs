@@ -57,7 +57,7 @@ pub use synonyms::Synonyms;
 pub use text::Language;
 pub use value::{Value, format_number};
 pub use vector::{Algorithm, GraphOptions, VectorOptions};
-pub use view::{Statistics, View};
+pub use view::{SegmentHandle, Statistics, View};
 pub use words::Words;
 
 /// An owned byte string, such as the name of a key or a field.

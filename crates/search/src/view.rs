@@ -33,6 +33,26 @@ pub(crate) struct Part {
     pub length: f64,
 }
 
+/// Keeps the memory of a segment allocated.
+#[derive(Debug)]
+pub struct SegmentHandle(Arc<Segment>);
+
+impl SegmentHandle {
+    pub fn heap_bytes(&self) -> usize {
+        self.0.bytes
+    }
+
+    /// Returns `true` while a view or a merge has the segment.
+    pub fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+
+    /// Differs between all segments that exist at one time.
+    pub fn id(&self) -> usize {
+        Arc::as_ptr(&self.0).addr()
+    }
+}
+
 /// A document in a view. Addresses are ordered like the writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(crate) struct Address {
@@ -227,6 +247,24 @@ impl View {
     pub fn deleted_bytes(&self) -> usize {
         let graphs = self.graphs.iter().map(FieldGraph::deleted_bytes);
         self.parts.iter().map(|part| part.segment.bytes - part.live_bytes()).chain(graphs).sum()
+    }
+
+    /// Returns the segments that `other` does not have.
+    pub fn segments_missing_in<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = SegmentHandle> {
+        let is_kept =
+            |old: &Part| other.parts.iter().any(|it| Arc::ptr_eq(&it.segment, &old.segment));
+        self.parts
+            .iter()
+            .filter(move |old| !is_kept(old))
+            .map(|old| SegmentHandle(old.segment.clone()))
+    }
+
+    /// Returns the view without its graphs. Vector queries then compare all vectors.
+    pub fn without_graphs(self) -> Self {
+        Self { parts: self.parts, ..Self::new(self.definition) }
     }
 
     pub fn statistics(&self) -> Statistics {

@@ -23,18 +23,13 @@ use crate::commands::{
 };
 use crate::dispatch::{Pool, on_worker, spawn_on_pool, wake_indexer};
 use crate::server::Server;
-use crate::server::search::{Catalog, Index, Snapshot, Stored, read_sources};
+use crate::server::search::{Catalog, Index, Snapshot, Stored, query_bytes_max, read_sources};
 
 /// A request whose parsing could delay other clients goes to the pool at once.
 const WORKER_REQUEST_BYTES_MAX: usize = 32 << 10;
 
 /// The most bytes of documents that one read on a worker copies.
 const WORKER_FETCH_BYTES_MAX: usize = 1 << 20;
-
-/// The rows of a query cause no eviction. They are limited to this part of `maxmemory` instead, but
-/// not to less than [`QUERY_BYTES_MIN`].
-const MAXMEMORY_SHARES: usize = 8;
-const QUERY_BYTES_MIN: usize = 4 << 20;
 
 /// The number of attempts after which a query accepts documents that have changed meanwhile.
 const EXACT_ATTEMPTS: usize = 3;
@@ -239,8 +234,16 @@ impl<'a> Attempt<'a> {
 
     /// Exchanges definitions with the other primaries, within the time limit of the query.
     pub(super) fn sync(&mut self) -> CommandResult {
+        self.while_wanted(sync::sync_while)
+    }
+
+    /// Runs a job that waits for other nodes, and lets a timeout or a cancellation end it.
+    fn while_wanted<R>(
+        &mut self,
+        job: impl FnOnce(&Arc<Server>, &mut dyn FnMut() -> bool) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
         let mut status = Ok(());
-        let result = sync::sync_while(self.server, &mut || {
+        let result = job(self.server, &mut || {
             status = self.poll();
             status.is_ok()
         });
@@ -260,6 +263,12 @@ impl<'a> Attempt<'a> {
         // A new node learns the definitions when it first needs them.
         if self.can_ask_others() && self.server.search.catalog().get(name).is_none() {
             self.sync()?;
+            // A replica must wait for its primary instead.
+            if self.server.replication.is_replica()
+                && self.while_wanted(|server, it| sync::is_known_elsewhere(server, name, it))?
+            {
+                return Err(self.retry_or("TRYAGAIN This replica has not received the index yet"));
+            }
         }
         let found = self.server.search.catalog().get(name).cloned();
         let (Some(index), false) = (found, self.is_flushed()?) else { return Ok(None) };
@@ -402,14 +411,8 @@ impl<'a> Attempt<'a> {
         Error::Interrupted
     }
 
-    /// Returns the limit for the memory of one query, and for that of all cursors together.
     pub(super) fn bytes_max(&self) -> usize {
-        let config = &self.server.config;
-        let bytes = usize::try_from(config.proto_max_bulk_len.get()).unwrap_or(usize::MAX);
-        match config.maxmemory.get() {
-            0 => bytes,
-            maxmemory => bytes.min((maxmemory as usize / MAXMEMORY_SHARES).max(QUERY_BYTES_MIN)),
-        }
+        query_bytes_max(&self.server.config)
     }
 
     /// A query in a transaction stops all other clients, and cannot be cancelled.

@@ -351,6 +351,9 @@ fn alter(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     } else if !words.eat("ADD") {
         return Err(error("Unknown action passed to ALTER SCHEMA"));
     }
+    if edit.skips_scan {
+        edit.server.search.apply_queues(edit.ks.store);
+    }
     Ok(edit.catalog.alter(args.at(1), words.0, edit.skips_scan)?)
 }
 

@@ -315,8 +315,12 @@ impl Attempt<'_> {
             .map_or(Ok(answers), |it| Err(error(it)))
     }
 
-    /// Returns the reason to start the command again, or after some time its error.
     fn retry(&mut self) -> CommandError {
+        self.retry_or("TRYAGAIN A query needs all slots, but some are moving or not served")
+    }
+
+    /// Returns the reason to start the command again, or after some time an error.
+    pub(super) fn retry_or(&mut self, message: &str) -> CommandError {
         if let Role::Coordinator { retry_until } = &mut self.role
             && Instant::now() < *retry_until.get_or_insert_with(|| Instant::now() + RETRY_TIME)
         {
@@ -325,7 +329,7 @@ impl Attempt<'_> {
                 .poll()
                 .map_or_else(|error| self.convert(error), |()| Stop::Conflict.into());
         }
-        error("TRYAGAIN A query needs all slots, but some are moving or not served")
+        error(message)
     }
 }
 

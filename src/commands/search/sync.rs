@@ -191,6 +191,18 @@ pub(super) fn sync_while(
     Err(error("TRYAGAIN The search indexes are being changed on other nodes"))
 }
 
+/// Returns `true` if some other primary has an index or an alias with this name. Blocks.
+pub(super) fn is_known_elsewhere(
+    server: &Arc<Server>,
+    name: &[u8],
+    is_wanted: &mut dyn FnMut() -> bool,
+) -> Result<bool, CommandError> {
+    let digest = server.search.catalog().digest().to_string();
+    let answers = ask(server, &[CATALOG.name.as_bytes(), digest.as_bytes()], is_wanted)?;
+    let mut catalogs = answers.iter().filter_map(|answer| Entries::decode(answer).ok());
+    Ok(catalogs.any(|entries| entries.has_index(name)))
+}
+
 /// Tells the other primaries that the change with this ID will have `SKIPINITIALSCAN`. A node that has
 /// not been told must scan, because it may have missed writes that followed the change. Blocks.
 pub(super) fn announce(server: &Arc<Server>, id: u64) -> CommandResult {
@@ -335,6 +347,9 @@ fn apply_entries(
 ) -> CommandResult {
     if server.search.apply_reset(ks) {
         wake_indexer(server);
+    }
+    if skips_scan {
+        server.search.apply_queues(ks.store);
     }
     let before = Arc::clone(&server.search.catalog());
     let mut catalog = Catalog::clone(&before);

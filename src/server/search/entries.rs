@@ -41,6 +41,11 @@ impl Entries {
         self.0.is_empty()
     }
 
+    /// Returns `true` if there is an index or an alias with this name.
+    pub fn has_index(&self, name: &[u8]) -> bool {
+        self.0.get(&key(INDEX, name)).is_some_and(|entry| !entry.1.is_empty())
+    }
+
     /// Removes and returns the entries whose latest change has one of these IDs.
     pub fn extract(&mut self, ids: &[u64]) -> Self {
         let has_id = |it: &(Name, Entry)| it.1.0.first().is_some_and(|last| ids.contains(&last.1));

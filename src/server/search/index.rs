@@ -4,6 +4,7 @@
 //! lock when it needs a newer view. That never takes a latch, so a holder of the barrier may wait
 //! for it.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem::take;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use tsubame_base::sys::{TemporaryMemory, unix_ms};
 use tsubame_search::{
-    Aggregation, Definition, Failure, FieldKind, LinkStep, Linked, Merge, Merged, Name, View,
+    Aggregation, Definition, Failure, FieldKind, LinkStep, Linked, Merge, Merged, Name,
+    SegmentHandle, View,
 };
 use tsubame_storage::keyspace::{ChangedDocuments, Key, Keyspace, Store};
 use tsubame_storage::tier::ColdReadError;
@@ -114,7 +116,11 @@ impl Cursor {
     }
 
     /// Stores the pipeline until the next read.
-    pub fn keep(&mut self, pipeline: Aggregation, snapshot: Option<Arc<Snapshot>>) {
+    pub fn keep(&mut self, mut pipeline: Aggregation, snapshot: Option<Arc<Snapshot>>) {
+        // The old pages of a graph would count towards `maxmemory`.
+        pipeline.shrink();
+        let snapshot = snapshot.map(Arc::unwrap_or_clone);
+        let snapshot = snapshot.map(|it| Snapshot { view: it.view.without_graphs(), ..it }.into());
         (self.bytes, self.used_at) = (pipeline.heap_bytes(), Instant::now());
         self.memory.set(self.bytes);
         self.pipeline = Some((pipeline, snapshot));
@@ -130,8 +136,11 @@ pub(super) struct Change {
 struct Queue {
     changes: Vec<Change>,
     bytes: usize,
-    /// Covers the copies, which are freed soon.
+    /// Covers the copies, which are freed soon, and `deleted_bytes`.
     memory: TemporaryMemory,
+    /// The estimated size of the documents that the changes delete. Otherwise eviction would continue
+    /// until the queue has been applied.
+    deleted_bytes: usize,
     complete_fields: usize,
     /// The length of `changes` and the sequence at the start of a group.
     group: Option<(usize, u64)>,
@@ -156,7 +165,9 @@ struct Writer {
     is_linking: bool,
     /// The changes whose records could not be read. They are tried again with each batch.
     unreadable: Vec<Change>,
-    /// Covers the deleted documents. Eviction must not remove further keys because of them.
+    /// The segments that have left the view, but which a query or a cursor may still read.
+    replaced: Vec<SegmentHandle>,
+    /// Covers those and the deleted documents. Eviction must not remove further keys because of them.
     deleted: TemporaryMemory,
 }
 
@@ -303,7 +314,7 @@ impl Index {
                 return writer.merging.is_none().then(|| writer.merging.insert(merge).clone());
             }
             let view = snapshot.view.clone().with_merged(merge.run());
-            self.publish(&writer, Snapshot { view, ..Snapshot::clone(&snapshot) });
+            self.publish(&mut writer, Snapshot { view, ..Snapshot::clone(&snapshot) });
         }
     }
 
@@ -313,7 +324,7 @@ impl Index {
             Snapshot::clone(&self.snapshot());
         writer.merging = None;
         self.publish(
-            &writer,
+            &mut writer,
             Snapshot { view: view.with_merged(merged), sequence, complete_fields, read_error },
         );
     }
@@ -346,9 +357,9 @@ impl Index {
     }
 
     fn finish_step(&self, linked: Linked) {
-        let (writer, old) = (self.writer.lock(), self.snapshot());
+        let (mut writer, old) = (self.writer.lock(), self.snapshot());
         self.publish(
-            &writer,
+            &mut writer,
             Snapshot { view: old.view.clone().with_linked(linked), ..Snapshot::clone(&old) },
         );
         // The replaced pages are freed without the lock.
@@ -384,6 +395,34 @@ impl Index {
         let mut cursors = self.cursors.lock();
         cursors.retain(|_, it| it.pipeline.is_none() || it.used_at.elapsed() < it.idle_max);
         !cursors.is_empty()
+    }
+
+    /// Frees the replaced segments that are no longer read. Returns `true` if others remain.
+    ///
+    /// First closes the cursors with the oldest views, while all cursors keep more than the size of
+    /// the index plus `extra_bytes`. The newest view always stays.
+    pub fn free_replaced_segments(&self, extra_bytes: usize) -> bool {
+        let (mut writer, current) = (self.writer.lock(), self.snapshot());
+        if writer.replaced.is_empty() {
+            return false;
+        }
+        let mut cursors = self.cursors.lock();
+        let view_of = |(id, it): (&u64, &Cursor)| Some((*id, it.pipeline.as_ref()?.1.clone()?));
+        let mut views = Vec::from_iter(cursors.iter().filter_map(view_of));
+        views.sort_unstable_by_key(|it| Reverse(it.1.sequence));
+        let (newest, mut seen, mut bytes) =
+            (views.first().map(|it| it.1.sequence), HashSet::new(), 0);
+        for (id, old) in views {
+            let segments =
+                old.view.segments_missing_in(&current.view).filter(|it| seen.insert(it.id()));
+            bytes += segments.map(|it| it.heap_bytes()).sum::<usize>();
+            if bytes > current.view.heap_bytes() + extra_bytes && Some(old.sequence) != newest {
+                cursors.remove(&id);
+            }
+        }
+        drop(cursors);
+        writer.free_segments(&current.view);
+        !writer.replaced.is_empty()
     }
 
     pub fn queued_bytes(&self) -> usize {
@@ -479,7 +518,16 @@ impl Index {
             owned_bytes += key.len() + if stored.is_shared() { 0 } else { stored.bytes() };
         }
         self.touch();
+        let deletions = changes.iter().filter(|it| matches!(it.stored, Stored::Nothing)).count();
         let mut queue = self.queue.lock();
+        if deletions > 0 {
+            let view = &self.published.load().view;
+            let live_bytes = view.heap_bytes().saturating_sub(view.deleted_bytes());
+            let estimate = deletions * (live_bytes / view.len().max(1) as usize);
+            let estimate = estimate.min(live_bytes.saturating_sub(queue.deleted_bytes));
+            queue.deleted_bytes += estimate;
+            owned_bytes += estimate;
+        }
         queue.memory.add((owned_bytes + size_of_val(&changes[..])) as i64);
         queue.changes.append(&mut changes);
         queue.bytes += bytes;
@@ -502,14 +550,14 @@ impl Index {
         let (started, definition, complete_fields) =
             (Instant::now(), self.definition(), queue.complete_fields);
         let mut changes = take(&mut writer.unreadable);
-        let (sequence, _memory) = match &mut *queue {
+        let (sequence, memory) = match &mut *queue {
             Queue { group: Some((len, sequence)), changes: queued, .. } => {
                 changes.extend(queued.drain(..take(len)));
                 (*sequence, None)
             }
             queue => {
                 changes.extend(take(&mut queue.changes));
-                (queue.bytes, queue.backlog) = (0, None);
+                (queue.bytes, queue.deleted_bytes, queue.backlog) = (0, 0, None);
                 self.queued_bytes.store(0, Ordering::SeqCst);
                 (self.sequence.load(Ordering::SeqCst), Some(take(&mut queue.memory)))
             }
@@ -526,13 +574,18 @@ impl Index {
             view = view.with_merged(merge.run());
         }
         self.indexing_us.fetch_add(started.elapsed().as_micros() as u64, Ordering::Relaxed);
-        self.publish(writer, Snapshot { view, sequence, complete_fields, read_error })
+        let snapshot =
+            self.publish(writer, Snapshot { view, sequence, complete_fields, read_error });
+        memory.iter().for_each(|memory| memory.set_after_free(0));
+        snapshot
     }
 
-    fn publish(&self, writer: &Writer, snapshot: Snapshot) -> Arc<Snapshot> {
-        writer.deleted.set(snapshot.view.deleted_bytes());
+    fn publish(&self, writer: &mut Writer, snapshot: Snapshot) -> Arc<Snapshot> {
         let snapshot = Arc::new(snapshot);
-        self.published.store(snapshot.clone());
+        let old = self.published.swap(snapshot.clone());
+        writer.replaced.extend(old.view.segments_missing_in(&snapshot.view));
+        drop(old);
+        writer.free_segments(&snapshot.view);
         snapshot
     }
 
@@ -542,6 +595,14 @@ impl Index {
             let count = by_field.get(&field).map_or(0, |it| it.0);
             by_field.insert(field, (count + 1, failure.clone()));
         }
+    }
+}
+
+impl Writer {
+    fn free_segments(&mut self, current: &View) {
+        self.replaced.retain(SegmentHandle::is_in_use);
+        let replaced_bytes: usize = self.replaced.iter().map(SegmentHandle::heap_bytes).sum();
+        self.deleted.set_after_free(current.deleted_bytes() + replaced_bytes);
     }
 }
 

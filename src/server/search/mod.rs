@@ -13,6 +13,7 @@ use std::thread::Thread;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
+use tsubame_config::Config;
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
 
 pub use self::catalog::{Catalog, CatalogError};
@@ -20,6 +21,11 @@ pub use self::entries::{Entries, MERGE_COMMAND};
 pub use self::index::{Cursor, Failures, Index, Snapshot};
 pub use self::scan::ScanProgress;
 pub use self::stored::{JsonType, Stored, read_sources};
+
+/// The rows of a query cause no eviction. They are limited to this part of `maxmemory` instead, but
+/// not to less than [`QUERY_BYTES_MIN`].
+const MAXMEMORY_SHARES: usize = 8;
+const QUERY_BYTES_MIN: usize = 4 << 20;
 
 /// The indexes, and the state that their background thread shares with the workers.
 pub struct SearchIndexes {
@@ -168,6 +174,12 @@ impl SearchIndexes {
         }
     }
 
+    /// Applies all queues. A change must not be indexed with fields that its copy lacks, unless a scan
+    /// follows. The caller holds the global barrier.
+    pub fn apply_queues(&self, store: &Store) {
+        self.catalog().indexes().for_each(|index| drop(index.refresh(self, store)));
+    }
+
     /// Returns the size of the cursors of all indexes.
     pub fn cursor_bytes(&self) -> usize {
         let bytes =
@@ -178,6 +190,15 @@ impl SearchIndexes {
     /// Returns the size of the segments of all indexes.
     pub fn heap_bytes(&self) -> usize {
         self.catalog().indexes().map(|index| index.snapshot().view.heap_bytes()).sum()
+    }
+}
+
+/// Returns the limit for the memory of one query, and for that of all cursors together.
+pub fn query_bytes_max(config: &Config) -> usize {
+    let bytes = usize::try_from(config.proto_max_bulk_len.get()).unwrap_or(usize::MAX);
+    match config.maxmemory.get() {
+        0 => bytes,
+        maxmemory => bytes.min((maxmemory as usize / MAXMEMORY_SHARES).max(QUERY_BYTES_MIN)),
     }
 }
 

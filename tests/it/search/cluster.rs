@@ -240,6 +240,17 @@ fn skipinitialscan_holds_while_other_commands_spread_the_definition() {
 }
 
 #[test]
+fn replica_does_not_deny_an_index_that_it_has_not_received() {
+    let cluster = form(1, 2, "");
+    cluster.wait_for_reply(1, "FT.SEARCH i *", "-i: no such index");
+    run(&mut cluster.nodes[1].client(), &["CLIENT PAUSE 600000 WRITE"]);
+    run(&mut cluster.nodes[0].client(), &[CREATE]);
+    assert!(cluster.call(1, "FT.SEARCH i *").starts_with("-TRYAGAIN"));
+    run(&mut cluster.nodes[1].client(), &["CLIENT UNPAUSE"]);
+    cluster.wait_for_reply(1, "FT.SEARCH i *", "[:0]");
+}
+
+#[test]
 fn timeout_ends_the_wait_for_a_stopped_primary() {
     let cluster = form(2, 2, "");
     let client = &mut cluster.nodes[0].client();

@@ -3,7 +3,7 @@
 use super::{CREATE, count, fill, index_info, keys, query, run, start};
 use crate::support::commands::{assert_replies, call, info};
 use crate::support::lock_holder::{park_with_id, parked_count, read};
-use crate::support::{DEMOTE_ALL, wait_until};
+use crate::support::{Client, DEMOTE_ALL, encode, wait_until};
 
 /// Examines every word of the documents of [`fill`], 50,000 times.
 fn slow_query() -> String {
@@ -109,6 +109,67 @@ fn cursors_are_limited_and_cause_no_eviction() {
     run(client, &["SET other 1"]);
     assert_eq!(info(client, "stats", "evicted_keys"), "0");
     assert!(call(client, &open).starts_with("-The open cursors need more than 4194304 bytes"));
+}
+
+/// Writes 1,000 documents whose index is several times larger than they are.
+fn write_rare_words(client: &mut Client, version: usize) {
+    for first in (0..1000).step_by(100) {
+        let mut request = Vec::new();
+        for number in first..first + 100 {
+            let words = (0..100).map(|word| format!("{word}w{number}v{version} "));
+            encode(&mut request, &["HSET", &format!("d:{number}"), "t", &String::from_iter(words)]);
+        }
+        client.send_raw(&request).expect("the server accepts requests");
+        (0..100).for_each(|_| assert!(read(client).starts_with(':')));
+    }
+    assert_eq!(count(client, "*"), 1000);
+}
+
+fn counted_bytes(client: &mut Client) -> u64 {
+    let page = call(client, "INFO memory");
+    let [used, excluded] = ["used_memory:", "mem_not_counted_for_evict:"].map(|field| {
+        let rest = page.split(field).nth(1).expect("the field exists");
+        rest.split(|it: char| !it.is_ascii_digit()).next().and_then(|it| it.parse::<u64>().ok())
+    });
+    used.expect("a number") - excluded.expect("a number")
+}
+
+#[test]
+fn eviction_counts_the_share_of_each_key_in_the_index() {
+    let server =
+        start(&["--maxmemory-policy", "allkeys-random", "--maxmemory-eviction-tenacity", "100"]);
+    let client = &mut server.client();
+    run(client, &[CREATE]);
+    write_rare_words(client, 0);
+    let index_bytes: u64 =
+        info(client, "search", "search_used_memory_indexes").parse().expect("a number");
+    // The keys alone take less than this half.
+    let max = counted_bytes(client) - index_bytes / 2;
+    run(client, &[&format!("CONFIG SET maxmemory {max}"), "PING"]);
+    wait_until("keys are evicted", || info(client, "stats", "evicted_keys") != "0");
+    assert!(count(client, "*") > 200);
+}
+
+#[test]
+#[ignore = "slow"]
+fn building_and_the_old_views_of_cursors_cause_no_eviction() {
+    let server = start(&["--maxmemory-policy", "allkeys-lru"]);
+    let client = &mut server.client();
+    run(client, &[CREATE]);
+    write_rare_words(client, 0);
+    let max = counted_bytes(client) + (5 << 20);
+    run(client, &[&format!("CONFIG SET maxmemory {max}")]);
+    let reads = Vec::from_iter((1..=6).map(|version| {
+        let first = call(client, "FT.AGGREGATE i * WITHCURSOR COUNT 1");
+        write_rare_words(client, version);
+        format!(
+            "FT.CURSOR READ i {}",
+            first.trim_end_matches(']').rsplit(':').next().expect("an ID")
+        )
+    }));
+    assert_eq!(info(client, "stats", "evicted_keys"), "0");
+    wait_until("the oldest cursor is closed", || call(client, &reads[0]) == "-Cursor not found");
+    assert!(call(client, &reads[5]).starts_with("[["));
 }
 
 #[test]

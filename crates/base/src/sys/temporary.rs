@@ -25,6 +25,8 @@ thread_local! {
     static ROLE: Cell<ThreadRole> = const { Cell::new(ThreadRole::Untracked) };
     /// Negative if this thread has freed temporary memory that another thread allocated.
     static EXCLUDED: Cell<i64> = const { Cell::new(0) };
+    /// The bytes that stay excluded until the job of this scratch thread ends.
+    static DEFERRED: Cell<i64> = const { Cell::new(0) };
 }
 
 /// Bytes excluded by threads that do not publish their balance.
@@ -62,9 +64,21 @@ impl TemporaryMemory {
         self.add(bytes as i64 - self.0.load(Ordering::Relaxed));
     }
 
-    /// Takes over the final balance of a scratch thread, which has never been counted.
+    /// Like [`TemporaryMemory::set`], for memory that the calling thread frees. What a scratch thread
+    /// frees is subtracted only at the end of its job, so it stays excluded until then.
+    pub fn set_after_free(&self, bytes: usize) {
+        let freed = self.0.load(Ordering::Relaxed) - bytes as i64;
+        if freed > 0 && role() == ThreadRole::Scratch {
+            self.0.fetch_sub(freed, Ordering::Relaxed);
+            DEFERRED.set(DEFERRED.get() + freed);
+        } else {
+            self.add(-freed);
+        }
+    }
+
+    /// Takes over the final balance of the calling scratch thread, which has never been counted.
     pub fn adopt(&self, balance: i64) {
-        self.0.fetch_add(balance, Ordering::Relaxed);
+        self.0.fetch_add(balance + DEFERRED.take(), Ordering::Relaxed);
     }
 
     /// Adds what `work` allocates, minus what it frees. Does nothing on a scratch thread, whose

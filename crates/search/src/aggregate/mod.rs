@@ -290,6 +290,11 @@ impl Aggregation {
         Ok(rows.collect())
     }
 
+    /// Frees what only the start of the pipeline needs.
+    pub fn shrink(&mut self) {
+        self.view = self.view.take().map(View::without_graphs);
+    }
+
     /// Returns the number of matches or groups, without those that have been filtered so far.
     pub fn total(&self) -> u64 {
         self.total

@@ -8,7 +8,7 @@ use tsubame_search::{Definition, Words};
 
 use super::losses::Losses;
 use super::unless_refused;
-use crate::common::{Deployment, Error, Info, Node, Report, Result};
+use crate::common::{Deployment, Error, Info, Node, POLL_INTERVAL, Report, Result};
 
 /// The items of `index_definition`, and their options in `FT.CREATE`.
 const INDEX_OPTIONS: [(&str, &str); 7] = [
@@ -167,6 +167,19 @@ pub(super) async fn copy(
         for (group, words) in groups {
             call::<()>(node, "FT.SYNUPDATE", [name, group, option].into_iter().chain(words))
                 .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Waits until no index of the target is scanning its keys.
+pub(super) async fn wait_until_built(target: &Deployment) -> Result<()> {
+    let node = &target.primaries[0];
+    for name in list(node).await?.unwrap_or_default() {
+        while let Ok(mut info) = call::<Items>(node, "FT.INFO", [&name]).await
+            && words(info.remove("indexing")).iter().any(|it| it != "0")
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())

@@ -106,6 +106,7 @@ impl<'a> Transfer<'a> {
             Err(cause @ Error::Other(_)) => return Err(cause),
             check => result.and(check)?,
         }
+        interrupt.or(indexes::wait_until_built(self.target)).await?;
         let (keys, verified) = (interrupt.or(self.target.key_count()).await?, self.verified.get());
         report.set("import", json!({ "keys": keys, "verified_keys": verified }));
         self.losses.summary().into_iter().for_each(|summary| report.warn(summary));
@@ -236,6 +237,8 @@ impl<'a> Transfer<'a> {
         if had_keys && !self.args.replace && self.targets.borrow().is_empty() {
             return Err(Error::Other("the target is no longer empty".to_owned()));
         }
+        // The indexes are then ready together with the keys.
+        indexes::copy(&self.source.deployment, self.target, self.losses).await?;
         self.linked_series.take();
         self.has_skipped_keys.set(false);
         self.pipeline(async |jobs| {
