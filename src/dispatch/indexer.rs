@@ -66,6 +66,7 @@ impl Executor {
         if server.search.apply_reset(&mut self.keyspace(0)) {
             wake_indexer(&server);
         }
+        server.search.set_maxmemory(server.config.maxmemory.get());
         server.search.queue_changes(&mut self.keyspace(0));
     }
 }
@@ -73,6 +74,7 @@ impl Executor {
 fn run(server: &Arc<Server>) {
     let (search, indexer) = (&server.search, &server.search.indexer);
     while !server.is_stopping() {
+        search.set_maxmemory(server.config.maxmemory.get());
         let catalog = Arc::clone(&search.catalog());
         let due = catalog.indexes().map(|index| maintain(server, index)).min();
         let retired = std::mem::take(&mut *indexer.retired.lock());
@@ -163,7 +165,8 @@ fn scan_slice(executor: &mut Executor, index: &Index) -> Result<Option<Due>, Sto
     let (server, start) = (executor.server.clone(), executor.ticks());
     executor.read_clock();
     while executor.micros(executor.ticks().wrapping_sub(start)) < 2 * TASK_SLICE_US {
-        let Some(shards) = index.next_scan_shards().filter(|_| !index.is_retired()) else {
+        let Some(shards) = index.next_scan_shards(&server.search).filter(|_| !index.is_retired())
+        else {
             return Ok(Some(Due::Now));
         };
         if !executor.with_shards(&shards, |it| server.search.scan_step(index, &it.keyspace(0)))? {

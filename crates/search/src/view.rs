@@ -249,6 +249,11 @@ impl View {
         self.parts.iter().map(|part| part.segment.bytes - part.live_bytes()).chain(graphs).sum()
     }
 
+    /// Returns the rest of [`View::heap_bytes`].
+    pub fn live_bytes(&self) -> usize {
+        self.heap_bytes().saturating_sub(self.deleted_bytes())
+    }
+
     /// Returns the segments that `other` does not have.
     pub fn segments_missing_in<'a>(
         &'a self,

@@ -26,10 +26,6 @@ use super::SearchIndexes;
 use super::scan::Scan;
 use super::stored::{Copier, JsonType, Stored};
 
-/// The size of a queue at which the indexer starts at once, and at which writers wait.
-pub(super) const QUEUE_BYTES_URGENT: usize = 1 << 20;
-const QUEUE_BYTES_MAX: usize = 4 << 20;
-
 /// A worker applies a queue of at most this size itself, in about 0.2 ms.
 const QUEUE_BYTES_CHEAP: usize = 8 << 10;
 
@@ -74,6 +70,19 @@ pub struct Index {
     /// The time that [`Index::age`] has counted since the last query or write, plus 1. 0 until the
     /// first such call.
     idle_ms: AtomicU64,
+    /// Covers the documents of a retired index, which a job may keep for a while. It is written under
+    /// the lock of `queue`.
+    retired_memory: Garbage,
+}
+
+/// Excludes memory from `maxmemory` that the preceding fields free.
+#[derive(Default)]
+struct Garbage(TemporaryMemory);
+
+impl Drop for Garbage {
+    fn drop(&mut self) {
+        self.0.set_after_free(0);
+    }
 }
 
 /// A view, and how far it has come.
@@ -168,7 +177,7 @@ struct Writer {
     /// The segments that have left the view, but which a query or a cursor may still read.
     replaced: Vec<SegmentHandle>,
     /// Covers those and the deleted documents. Eviction must not remove further keys because of them.
-    deleted: TemporaryMemory,
+    deleted: Garbage,
 }
 
 impl Index {
@@ -195,6 +204,7 @@ impl Index {
             uses: Default::default(),
             indexing_us: 0.into(),
             idle_ms: 0.into(),
+            retired_memory: Garbage::default(),
         }
     }
 
@@ -309,7 +319,8 @@ impl Index {
         loop {
             let mut writer = self.writer.lock();
             let snapshot = self.snapshot();
-            let merge = snapshot.view.next_merge(writer.merging.as_ref())?;
+            let merge =
+                snapshot.view.next_merge(writer.merging.as_ref()).filter(|_| !self.is_retired())?;
             if merge.bytes() > MERGE_BYTES_SHORT {
                 return writer.merging.is_none().then(|| writer.merging.insert(merge).clone());
             }
@@ -429,10 +440,6 @@ impl Index {
         self.queued_bytes.load(Ordering::SeqCst)
     }
 
-    pub(super) fn is_backlogged(&self) -> bool {
-        self.queued_bytes() >= QUEUE_BYTES_MAX
-    }
-
     pub fn statements(&self) -> Vec<Vec<u8>> {
         self.statements.lock().clone()
     }
@@ -452,6 +459,7 @@ impl Index {
         let mut queue = self.queue.lock();
         *queue = Queue { complete_fields: queue.complete_fields, ..Queue::default() };
         self.queued_bytes.store(0, Ordering::SeqCst);
+        self.retired_memory.0.set(self.published.load().view.live_bytes());
         self.cursors.lock().clear();
     }
 
@@ -511,7 +519,7 @@ impl Index {
     }
 
     /// Appends a batch. Returns `true` if the indexer should start at once.
-    pub(super) fn push(&self, mut changes: Vec<Change>, backlogged: &Arc<AtomicUsize>) -> bool {
+    pub(super) fn push(&self, mut changes: Vec<Change>, indexes: &SearchIndexes) -> bool {
         let (mut bytes, mut owned_bytes) = (0, 0);
         for Change { key, stored } in &changes {
             bytes += size_of::<Change>() + key.len() + stored.bytes();
@@ -522,7 +530,7 @@ impl Index {
         let mut queue = self.queue.lock();
         if deletions > 0 {
             let view = &self.published.load().view;
-            let live_bytes = view.heap_bytes().saturating_sub(view.deleted_bytes());
+            let live_bytes = view.live_bytes();
             let estimate = deletions * (live_bytes / view.len().max(1) as usize);
             let estimate = estimate.min(live_bytes.saturating_sub(queue.deleted_bytes));
             queue.deleted_bytes += estimate;
@@ -533,11 +541,11 @@ impl Index {
         queue.bytes += bytes;
         self.queued_bytes.store(queue.bytes, Ordering::SeqCst);
         self.sequence.fetch_add(1, Ordering::SeqCst);
-        if queue.bytes >= QUEUE_BYTES_MAX && queue.backlog.is_none() {
-            backlogged.fetch_add(1, Ordering::SeqCst);
-            queue.backlog = Some(Backlog(backlogged.clone()));
+        if queue.bytes >= indexes.queue_bytes_max() && queue.backlog.is_none() {
+            indexes.backlogged.fetch_add(1, Ordering::SeqCst);
+            queue.backlog = Some(Backlog(indexes.backlogged.clone()));
         }
-        queue.bytes >= QUEUE_BYTES_URGENT && queue.bytes - bytes < QUEUE_BYTES_URGENT
+        (queue.bytes - bytes + 1..=queue.bytes).contains(&indexes.queue_bytes_urgent())
     }
 
     fn apply_queue(
@@ -586,6 +594,10 @@ impl Index {
         writer.replaced.extend(old.view.segments_missing_in(&snapshot.view));
         drop(old);
         writer.free_segments(&snapshot.view);
+        let _queue = self.queue.lock();
+        if self.is_retired() {
+            self.retired_memory.0.set_after_free(snapshot.view.live_bytes());
+        }
         snapshot
     }
 
@@ -602,7 +614,7 @@ impl Writer {
     fn free_segments(&mut self, current: &View) {
         self.replaced.retain(SegmentHandle::is_in_use);
         let replaced_bytes: usize = self.replaced.iter().map(SegmentHandle::heap_bytes).sum();
-        self.deleted.set_after_free(current.deleted_bytes() + replaced_bytes);
+        self.deleted.0.set_after_free(current.deleted_bytes() + replaced_bytes);
     }
 }
 

@@ -7,6 +7,7 @@ mod index;
 mod scan;
 mod stored;
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::Thread;
@@ -27,6 +28,11 @@ pub use self::stored::{JsonType, Stored, read_sources};
 const MAXMEMORY_SHARES: usize = 8;
 const QUERY_BYTES_MIN: usize = 4 << 20;
 
+/// The size of a queue at which writers wait. What it keeps and what it adds to the index at once can
+/// cause eviction, so it is also limited to a part of `maxmemory`.
+const QUEUE_BYTES: RangeInclusive<u64> = 64 << 10..=4 << 20;
+const QUEUE_SHARES: u64 = 64;
+
 /// The indexes, and the state that their background thread shares with the workers.
 pub struct SearchIndexes {
     /// Replaced only under the global barrier.
@@ -34,6 +40,8 @@ pub struct SearchIndexes {
     json: JsonType,
     /// The number of indexes whose queue is full.
     backlogged: Arc<AtomicUsize>,
+    /// A copy of the setting.
+    maxmemory: AtomicU64,
     /// Set between [`SearchIndexes::begin_group`] and its end.
     has_group: AtomicBool,
     pub indexer: Indexer,
@@ -60,18 +68,39 @@ pub struct Indexer {
 
 impl SearchIndexes {
     pub fn new(json: JsonType) -> Self {
-        let (catalog, backlogged, has_group, indexer, synced_map_version, has_job, announced) =
-            Default::default();
+        let (catalog, backlogged, maxmemory, has_group) = Default::default();
+        let (indexer, synced_map_version, has_job, announced) = Default::default();
         Self {
             catalog,
             json,
             backlogged,
+            maxmemory,
             has_group,
             indexer,
             synced_map_version,
             has_job,
             announced,
         }
+    }
+
+    /// Adapts the limit of the queues to the setting.
+    #[inline]
+    pub fn set_maxmemory(&self, bytes: u64) {
+        if self.maxmemory.load(Ordering::Relaxed) != bytes {
+            self.maxmemory.store(bytes, Ordering::Relaxed);
+        }
+    }
+
+    fn queue_bytes_max(&self) -> usize {
+        (match self.maxmemory.load(Ordering::Relaxed) {
+            0 => *QUEUE_BYTES.end(),
+            bytes => (bytes / QUEUE_SHARES).clamp(*QUEUE_BYTES.start(), *QUEUE_BYTES.end()),
+        }) as usize
+    }
+
+    /// Returns the size of a queue at which the indexer starts at once.
+    pub fn queue_bytes_urgent(&self) -> usize {
+        self.queue_bytes_max() / 4
     }
 
     pub fn catalog(&self) -> Guard<Arc<Catalog>> {
@@ -103,7 +132,9 @@ impl SearchIndexes {
         let covers = |index: &Index| key.is_none_or(|key| index.definition().covers(key));
         // The indexer reads this after it has emptied a queue.
         self.indexer.has_waiters.store(true, Ordering::SeqCst);
-        self.catalog().indexes().any(|index| index.is_backlogged() && covers(index))
+        self.catalog()
+            .indexes()
+            .any(|index| index.queued_bytes() >= self.queue_bytes_max() && covers(index))
     }
 
     /// Drops or rebuilds the indexes if the running section has flushed or swapped their database.
@@ -135,7 +166,7 @@ impl SearchIndexes {
             } else {
                 index.capture(self.json, ks, &keys)
             };
-            if !changes.is_empty() && index.push(changes, &self.backlogged) {
+            if !changes.is_empty() && index.push(changes, self) {
                 self.indexer.wake();
             }
         }
@@ -154,7 +185,7 @@ impl SearchIndexes {
 
     /// Returns `true` if a queue is too long to wait for further changes.
     pub fn has_urgent_changes(&self) -> bool {
-        self.catalog().indexes().any(|index| index.queued_bytes() >= index::QUEUE_BYTES_URGENT)
+        self.catalog().indexes().any(|index| index.queued_bytes() >= self.queue_bytes_urgent())
     }
 
     /// Hides the changes that follow from queries, until [`SearchIndexes::end_group`]. Several

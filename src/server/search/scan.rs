@@ -9,7 +9,7 @@ use tsubame_search::{Name, View};
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, SEARCH_DB};
 use tsubame_storage::tier::ColdReadError;
 
-use super::index::{Change, QUEUE_BYTES_URGENT, apply, load};
+use super::index::{Change, apply, load};
 use super::stored::{Copier, Stored};
 use super::{Index, SearchIndexes};
 
@@ -52,9 +52,9 @@ impl Index {
 
     /// Returns the shard for the next [`SearchIndexes::scan_step`], or `None` if the scan is
     /// complete or the queue is long. The caller is inside a batch until that step ends.
-    pub fn next_scan_shards(&self) -> Option<ShardSet> {
+    pub fn next_scan_shards(&self, indexes: &SearchIndexes) -> Option<ShardSet> {
         let mut scan = self.scan.lock();
-        let scan = scan.as_mut().filter(|_| self.queued_bytes() < QUEUE_BYTES_URGENT)?;
+        let scan = scan.as_mut().filter(|_| self.queued_bytes() < indexes.queue_bytes_urgent())?;
         scan.started_at.get_or_insert_with(Instant::now);
         self.start();
         let mut set = ShardSet::EMPTY;
@@ -68,7 +68,7 @@ impl SearchIndexes {
     /// The caller holds the global barrier.
     pub fn scan_if_small(&self, index: &Index, ks: &Keyspace<'_>) {
         if ks.db_len(SEARCH_DB) <= IMMEDIATE_SCAN_KEYS_MAX && !ks.effects.undo.is_active() {
-            while index.next_scan_shards().is_some() && self.scan_step(index, ks) {}
+            while index.next_scan_shards(self).is_some() && self.scan_step(index, ks) {}
         }
     }
 
@@ -106,7 +106,7 @@ impl SearchIndexes {
                 .extend(free.map(|key| Change { stored: copier.copy(ks, &Key::new(&key)), key }));
         }
         if !changes.is_empty() {
-            index.push(changes, &self.backlogged);
+            index.push(changes, self);
         }
         let is_waiting = is_at_end && !scan.locked.is_empty();
         if is_at_end && !is_waiting {

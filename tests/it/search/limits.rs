@@ -125,13 +125,18 @@ fn write_rare_words(client: &mut Client, version: usize) {
     assert_eq!(count(client, "*"), 1000);
 }
 
-fn counted_bytes(client: &mut Client) -> u64 {
-    let page = call(client, "INFO memory");
-    let [used, excluded] = ["used_memory:", "mem_not_counted_for_evict:"].map(|field| {
-        let rest = page.split(field).nth(1).expect("the field exists");
-        rest.split(|it: char| !it.is_ascii_digit()).next().and_then(|it| it.parse::<u64>().ok())
+/// Returns `used_memory` and the size of the index, once the indexer has freed its working memory.
+fn settled_bytes(client: &mut Client) -> (u64, u64) {
+    let mut number =
+        |section, field| info(client, section, field).parse::<u64>().expect("a number");
+    let (mut used, mut index_bytes) = (0, 0);
+    wait_until("the indexer is idle", || {
+        let (before, excluded) = (used, number("memory", "mem_not_counted_for_evict"));
+        (used, index_bytes) =
+            (number("memory", "used_memory"), number("search", "search_used_memory_indexes"));
+        excluded < 64 << 10 && used.abs_diff(before) < 64 << 10
     });
-    used.expect("a number") - excluded.expect("a number")
+    (used, index_bytes)
 }
 
 #[test]
@@ -141,13 +146,30 @@ fn eviction_counts_the_share_of_each_key_in_the_index() {
     let client = &mut server.client();
     run(client, &[CREATE]);
     write_rare_words(client, 0);
-    let index_bytes: u64 =
-        info(client, "search", "search_used_memory_indexes").parse().expect("a number");
+    let (used, index_bytes) = settled_bytes(client);
     // The keys alone take less than this half.
-    let max = counted_bytes(client) - index_bytes / 2;
+    let max = used - index_bytes / 2;
     run(client, &[&format!("CONFIG SET maxmemory {max}"), "PING"]);
     wait_until("keys are evicted", || info(client, "stats", "evicted_keys") != "0");
-    assert!(count(client, "*") > 200);
+    wait_until("the eviction ends", || {
+        info(client, "stats", "current_eviction_exceeded_time") == "0"
+    });
+    let remaining = count(client, "*");
+    assert!(remaining > 450, "{remaining} instead of about 630");
+}
+
+#[test]
+fn dropped_index_that_a_query_keeps_causes_no_eviction() {
+    let server = start(&["--maxmemory-policy", "allkeys-random"]);
+    let (client, mut reader) = (&mut server.client(), server.client());
+    run(client, &[CREATE]);
+    write_rare_words(client, 0);
+    let (used, index_bytes) = settled_bytes(client);
+    let max = used - index_bytes / 4;
+    reader.send(&["FT.SEARCH", "i", &"*1v* ".repeat(5000)]).expect("sent");
+    wait_until("the query runs", || parked_count(client) > 0);
+    run(client, &["FT.DROPINDEX i", &format!("CONFIG SET maxmemory {max}"), "SET other 1"]);
+    assert_eq!(info(client, "stats", "evicted_keys"), "0");
 }
 
 #[test]
@@ -157,7 +179,7 @@ fn building_and_the_old_views_of_cursors_cause_no_eviction() {
     let client = &mut server.client();
     run(client, &[CREATE]);
     write_rare_words(client, 0);
-    let max = counted_bytes(client) + (5 << 20);
+    let max = settled_bytes(client).0 + (5 << 20);
     run(client, &[&format!("CONFIG SET maxmemory {max}")]);
     let reads = Vec::from_iter((1..=6).map(|version| {
         let first = call(client, "FT.AGGREGATE i * WITHCURSOR COUNT 1");
