@@ -143,8 +143,9 @@ fn maintain(server: &Arc<Server>, index: &Arc<Index>) -> Due {
     }
 }
 
-/// Lets a worker scan until the queue is long. Returns when the scan should continue.
+/// Lets a worker scan one batch. Returns when the scan should continue.
 fn advance_scan(server: &Arc<Server>, index: &Arc<Index>) -> Due {
+    index.start_scan_batch();
     for _ in 0..SCAN_SLICES_MAX {
         if index.scan_progress().is_none() || index.is_retired() {
             return Due::WhenWoken;

@@ -141,6 +141,12 @@ pub(super) struct Change {
     pub stored: Stored,
 }
 
+impl Change {
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + self.key.len() + self.stored.bytes()
+    }
+}
+
 #[derive(Default)]
 struct Queue {
     changes: Vec<Change>,
@@ -521,8 +527,8 @@ impl Index {
     /// Appends a batch. Returns `true` if the indexer should start at once.
     pub(super) fn push(&self, mut changes: Vec<Change>, indexes: &SearchIndexes) -> bool {
         let (mut bytes, mut owned_bytes) = (0, 0);
-        for Change { key, stored } in &changes {
-            bytes += size_of::<Change>() + key.len() + stored.bytes();
+        for change @ Change { key, stored } in &changes {
+            bytes += change.bytes();
             owned_bytes += key.len() + if stored.is_shared() { 0 } else { stored.bytes() };
         }
         self.touch();

@@ -31,6 +31,9 @@ pub(super) struct Scan {
     /// The keys of the current shard that were in a transaction when the scan reached them.
     locked: Vec<Name>,
     visited: u64,
+    /// The size of what the scan has queued since [`Index::start_scan_batch`]. The changes of clients
+    /// do not count, so that they cannot starve it.
+    batch_bytes: usize,
     started_at: Option<Instant>,
 }
 
@@ -50,11 +53,16 @@ impl Index {
         })
     }
 
+    /// Lets the scan queue further keys. The caller has applied the previous ones.
+    pub fn start_scan_batch(&self) {
+        self.scan.lock().iter_mut().for_each(|scan| scan.batch_bytes = 0);
+    }
+
     /// Returns the shard for the next [`SearchIndexes::scan_step`], or `None` if the scan is
-    /// complete or the queue is long. The caller is inside a batch until that step ends.
+    /// or its batch is complete. The caller is inside a batch until that step ends.
     pub fn next_scan_shards(&self, indexes: &SearchIndexes) -> Option<ShardSet> {
         let mut scan = self.scan.lock();
-        let scan = scan.as_mut().filter(|_| self.queued_bytes() < indexes.queue_bytes_urgent())?;
+        let scan = scan.as_mut().filter(|scan| scan.batch_bytes < indexes.queue_bytes_urgent())?;
         scan.started_at.get_or_insert_with(Instant::now);
         self.start();
         let mut set = ShardSet::EMPTY;
@@ -106,6 +114,7 @@ impl SearchIndexes {
                 .extend(free.map(|key| Change { stored: copier.copy(ks, &Key::new(&key)), key }));
         }
         if !changes.is_empty() {
+            scan.batch_bytes += changes.iter().map(Change::bytes).sum::<usize>();
             index.push(changes, self);
         }
         let is_waiting = is_at_end && !scan.locked.is_empty();
