@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
 use hashbrown::HashTable;
+use tsubame_base::sys::size_class;
 
 /// Holds less than 4 GiB. A string takes four bytes besides its contents.
 #[derive(Debug, Default, Clone)]
@@ -66,7 +67,15 @@ impl Strings {
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
-        self.bytes.capacity() + self.ends.capacity() * size_of::<u32>()
+        allocated_bytes(&self.bytes) + allocated_bytes(&self.ends)
+    }
+}
+
+/// Returns what the allocator has reserved for a list. That is up to a quarter more than its capacity.
+pub(crate) fn allocated_bytes<T>(list: &Vec<T>) -> usize {
+    match list.capacity() * size_of::<T>() {
+        0 => 0,
+        bytes => size_class(bytes),
     }
 }
 

@@ -4,7 +4,6 @@
 //! lock when it needs a newer view. That never takes a latch, so a holder of the barrier may wait
 //! for it.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem::take;
 use std::sync::Arc;
@@ -13,18 +12,18 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
-use tsubame_base::sys::{TemporaryMemory, unix_ms};
-use tsubame_search::{
-    Aggregation, Definition, Failure, FieldKind, LinkStep, Linked, Merge, Merged, Name,
-    SegmentHandle, View,
-};
+use tsubame_base::sys::unix_ms;
+use tsubame_search::{Definition, Failure, FieldKind, LinkStep, Linked, Merge, Merged, Name, View};
 use tsubame_storage::keyspace::{ChangedDocuments, Key, Keyspace, Store};
 use tsubame_storage::tier::ColdReadError;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::SearchIndexes;
+use super::cursor::Cursor;
+use super::garbage::{Garbage, ReplacedSegments};
+use super::queue::{Change, Queue, apply, load};
 use super::scan::Scan;
-use super::stored::{Copier, JsonType, Stored};
+use super::stored::{Copier, JsonType};
 
 /// A worker applies a queue of at most this size itself, in about 0.2 ms.
 const QUEUE_BYTES_CHEAP: usize = 8 << 10;
@@ -51,7 +50,7 @@ pub struct Index {
     has_started: AtomicBool,
     is_retired: AtomicBool,
     queue: Mutex<Queue>,
-    /// A copy of `Queue::bytes`.
+    /// A copy of [`Queue::bytes`].
     queued_bytes: AtomicUsize,
     /// Counts the changes of `queue`. It is written under that lock.
     sequence: AtomicU64,
@@ -75,21 +74,11 @@ pub struct Index {
     retired_memory: Garbage,
 }
 
-/// Excludes memory from `maxmemory` that the preceding fields free.
-#[derive(Default)]
-struct Garbage(TemporaryMemory);
-
-impl Drop for Garbage {
-    fn drop(&mut self) {
-        self.0.set_after_free(0);
-    }
-}
-
 /// A view, and how far it has come.
 #[derive(Clone)]
 pub struct Snapshot {
     pub view: View,
-    sequence: u64,
+    pub(super) sequence: u64,
     /// All documents have their values for this many leading fields. 0 during the first scan.
     pub complete_fields: usize,
     /// Set while the view lacks a document that cannot be read from tiered storage.
@@ -106,72 +95,6 @@ pub struct Failures {
     pub too_early: u64,
 }
 
-/// An aggregation that a client continues with `FT.CURSOR READ`.
-pub struct Cursor {
-    /// `None` during a read. In a cluster, the pipeline has its rows and needs no view.
-    pub pipeline: Option<(Aggregation, Option<Arc<Snapshot>>)>,
-    pub count: usize,
-    idle_max: Duration,
-    used_at: Instant,
-    /// The size of the pipeline. It causes no eviction, because all cursors together have a limit.
-    pub bytes: usize,
-    memory: TemporaryMemory,
-}
-
-impl Cursor {
-    pub fn new(count: usize, idle_max: Duration) -> Self {
-        let (used_at, memory) = (Instant::now(), TemporaryMemory::default());
-        Self { pipeline: None, count, idle_max, used_at, bytes: 0, memory }
-    }
-
-    /// Stores the pipeline until the next read.
-    pub fn keep(&mut self, mut pipeline: Aggregation, snapshot: Option<Arc<Snapshot>>) {
-        // The old pages of a graph would count towards `maxmemory`.
-        pipeline.shrink();
-        let snapshot = snapshot.map(Arc::unwrap_or_clone);
-        let snapshot = snapshot.map(|it| Snapshot { view: it.view.without_graphs(), ..it }.into());
-        (self.bytes, self.used_at) = (pipeline.heap_bytes(), Instant::now());
-        self.memory.set(self.bytes);
-        self.pipeline = Some((pipeline, snapshot));
-    }
-}
-
-pub(super) struct Change {
-    pub key: Name,
-    pub stored: Stored,
-}
-
-impl Change {
-    pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.key.len() + self.stored.bytes()
-    }
-}
-
-#[derive(Default)]
-struct Queue {
-    changes: Vec<Change>,
-    bytes: usize,
-    /// Covers the copies, which are freed soon, and `deleted_bytes`.
-    memory: TemporaryMemory,
-    /// The estimated size of the documents that the changes delete. Otherwise eviction would continue
-    /// until the queue has been applied.
-    deleted_bytes: usize,
-    complete_fields: usize,
-    /// The length of `changes` and the sequence at the start of a group.
-    group: Option<(usize, u64)>,
-    /// Set while the queue is full.
-    backlog: Option<Backlog>,
-}
-
-/// One unit of [`SearchIndexes::backlogged`].
-struct Backlog(Arc<AtomicUsize>);
-
-impl Drop for Backlog {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
-    }
-}
-
 #[derive(Default)]
 struct Writer {
     /// The merge that runs in the background.
@@ -180,10 +103,7 @@ struct Writer {
     is_linking: bool,
     /// The changes whose records could not be read. They are tried again with each batch.
     unreadable: Vec<Change>,
-    /// The segments that have left the view, but which a query or a cursor may still read.
-    replaced: Vec<SegmentHandle>,
-    /// Covers those and the deleted documents. Eviction must not remove further keys because of them.
-    deleted: Garbage,
+    replaced: ReplacedSegments,
 }
 
 impl Index {
@@ -312,10 +232,10 @@ impl Index {
             return Some(snapshot);
         }
         let (mut writer, queue) = (self.writer.try_lock()?, self.queue.lock());
-        let is_cheap = queue.bytes <= QUEUE_BYTES_CHEAP
-            && !self.definition().may_check_long(queue.bytes)
+        let is_cheap = queue.bytes() <= QUEUE_BYTES_CHEAP
+            && !self.definition().may_check_long(queue.bytes())
             && writer.unreadable.is_empty()
-            && queue.changes.iter().all(|it| !matches!(it.stored, Stored::Cold(_)));
+            && !queue.has_cold_values();
         is_cheap.then(|| self.apply_queue(&mut writer, queue, indexes.json, store))
     }
 
@@ -407,38 +327,14 @@ impl Index {
             && self.definition().fields.iter().any(is_vector)
     }
 
-    /// Closes the cursors that have been idle for too long. Returns `true` if any remain.
-    pub fn close_idle_cursors(&self) -> bool {
-        let mut cursors = self.cursors.lock();
-        cursors.retain(|_, it| it.pipeline.is_none() || it.used_at.elapsed() < it.idle_max);
-        !cursors.is_empty()
-    }
-
-    /// Frees the replaced segments that are no longer read. Returns `true` if others remain.
-    ///
-    /// First closes the cursors with the oldest views, while all cursors keep more than the size of
-    /// the index plus `extra_bytes`. The newest view always stays.
+    /// Frees the replaced segments that are no longer read, after it has
+    /// [closed outdated cursors](Index::close_outdated_cursors). Returns `true` if others remain.
     pub fn free_replaced_segments(&self, extra_bytes: usize) -> bool {
         let (mut writer, current) = (self.writer.lock(), self.snapshot());
-        if writer.replaced.is_empty() {
-            return false;
+        if !writer.replaced.is_empty() {
+            self.close_outdated_cursors(&current.view, extra_bytes);
+            writer.replaced.free_unused(&current.view);
         }
-        let mut cursors = self.cursors.lock();
-        let view_of = |(id, it): (&u64, &Cursor)| Some((*id, it.pipeline.as_ref()?.1.clone()?));
-        let mut views = Vec::from_iter(cursors.iter().filter_map(view_of));
-        views.sort_unstable_by_key(|it| Reverse(it.1.sequence));
-        let (newest, mut seen, mut bytes) =
-            (views.first().map(|it| it.1.sequence), HashSet::new(), 0);
-        for (id, old) in views {
-            let segments =
-                old.view.segments_missing_in(&current.view).filter(|it| seen.insert(it.id()));
-            bytes += segments.map(|it| it.heap_bytes()).sum::<usize>();
-            if bytes > current.view.heap_bytes() + extra_bytes && Some(old.sequence) != newest {
-                cursors.remove(&id);
-            }
-        }
-        drop(cursors);
-        writer.free_segments(&current.view);
         !writer.replaced.is_empty()
     }
 
@@ -463,7 +359,7 @@ impl Index {
     pub(super) fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
         let mut queue = self.queue.lock();
-        *queue = Queue { complete_fields: queue.complete_fields, ..Queue::default() };
+        queue.clear();
         self.queued_bytes.store(0, Ordering::SeqCst);
         self.retired_memory.0.set(self.published.load().view.live_bytes());
         self.cursors.lock().clear();
@@ -497,8 +393,7 @@ impl Index {
 
     pub(super) fn set_grouping(&self, is_grouping: bool) {
         let mut queue = self.queue.lock();
-        queue.group =
-            is_grouping.then(|| (queue.changes.len(), self.sequence.load(Ordering::SeqCst)));
+        queue.set_group(is_grouping.then(|| self.sequence.load(Ordering::SeqCst)));
     }
 
     /// Copies the values of those keys that the index covers. Their shards must be latched.
@@ -525,33 +420,17 @@ impl Index {
     }
 
     /// Appends a batch. Returns `true` if the indexer should start at once.
-    pub(super) fn push(&self, mut changes: Vec<Change>, indexes: &SearchIndexes) -> bool {
-        let (mut bytes, mut owned_bytes) = (0, 0);
-        for change @ Change { key, stored } in &changes {
-            bytes += change.bytes();
-            owned_bytes += key.len() + if stored.is_shared() { 0 } else { stored.bytes() };
-        }
+    pub(super) fn push(&self, changes: Vec<Change>, indexes: &SearchIndexes) -> bool {
         self.touch();
-        let deletions = changes.iter().filter(|it| matches!(it.stored, Stored::Nothing)).count();
         let mut queue = self.queue.lock();
-        if deletions > 0 {
-            let view = &self.published.load().view;
-            let live_bytes = view.live_bytes();
-            let estimate = deletions * (live_bytes / view.len().max(1) as usize);
-            let estimate = estimate.min(live_bytes.saturating_sub(queue.deleted_bytes));
-            queue.deleted_bytes += estimate;
-            owned_bytes += estimate;
-        }
-        queue.memory.add((owned_bytes + size_of_val(&changes[..])) as i64);
-        queue.changes.append(&mut changes);
-        queue.bytes += bytes;
-        self.queued_bytes.store(queue.bytes, Ordering::SeqCst);
+        let bytes_before = queue.bytes();
+        queue.append(changes, &self.published.load().view);
+        self.queued_bytes.store(queue.bytes(), Ordering::SeqCst);
         self.sequence.fetch_add(1, Ordering::SeqCst);
-        if queue.bytes >= indexes.queue_bytes_max() && queue.backlog.is_none() {
-            indexes.backlogged.fetch_add(1, Ordering::SeqCst);
-            queue.backlog = Some(Backlog(indexes.backlogged.clone()));
+        if queue.bytes() >= indexes.queue_bytes_max() {
+            queue.mark_full(&indexes.backlogged);
         }
-        (queue.bytes - bytes + 1..=queue.bytes).contains(&indexes.queue_bytes_urgent())
+        (bytes_before + 1..=queue.bytes()).contains(&indexes.queue_bytes_urgent())
     }
 
     fn apply_queue(
@@ -564,24 +443,13 @@ impl Index {
         let (started, definition, complete_fields) =
             (Instant::now(), self.definition(), queue.complete_fields);
         let mut changes = take(&mut writer.unreadable);
-        let (sequence, memory) = match &mut *queue {
-            Queue { group: Some((len, sequence)), changes: queued, .. } => {
-                changes.extend(queued.drain(..take(len)));
-                (*sequence, None)
-            }
-            queue => {
-                changes.extend(take(&mut queue.changes));
-                (queue.bytes, queue.deleted_bytes, queue.backlog) = (0, 0, None);
-                self.queued_bytes.store(0, Ordering::SeqCst);
-                (self.sequence.load(Ordering::SeqCst), Some(take(&mut queue.memory)))
-            }
-        };
+        let (sequence, memory) = queue.drain(&mut changes, self.sequence.load(Ordering::SeqCst));
+        self.queued_bytes.store(queue.bytes(), Ordering::SeqCst);
         drop(queue);
         let read_error = load(&mut changes, Copier::new(json, &definition, unix_ms()), store).err();
         let view = self.snapshot().view.clone().with_definition(definition);
         let mut view = apply(view, &changes, &mut |failure| self.record_failure(failure));
-        writer.unreadable =
-            changes.into_iter().filter(|it| matches!(it.stored, Stored::Cold(_))).collect();
+        writer.unreadable = changes.into_iter().filter(Change::is_cold).collect();
         while let Some(merge) = view.next_merge(writer.merging.as_ref())
             && merge.bytes() <= MERGE_BYTES_CHEAP
         {
@@ -590,16 +458,16 @@ impl Index {
         self.indexing_us.fetch_add(started.elapsed().as_micros() as u64, Ordering::Relaxed);
         let snapshot =
             self.publish(writer, Snapshot { view, sequence, complete_fields, read_error });
-        memory.iter().for_each(|memory| memory.set_after_free(0));
+        memory.set_after_free(0);
         snapshot
     }
 
     fn publish(&self, writer: &mut Writer, snapshot: Snapshot) -> Arc<Snapshot> {
         let snapshot = Arc::new(snapshot);
         let old = self.published.swap(snapshot.clone());
-        writer.replaced.extend(old.view.segments_missing_in(&snapshot.view));
+        writer.replaced.add(&old.view, &snapshot.view);
         drop(old);
-        writer.free_segments(&snapshot.view);
+        writer.replaced.free_unused(&snapshot.view);
         let _queue = self.queue.lock();
         if self.is_retired() {
             self.retired_memory.0.set_after_free(snapshot.view.live_bytes());
@@ -614,38 +482,4 @@ impl Index {
             by_field.insert(field, (count + 1, failure.clone()));
         }
     }
-}
-
-impl Writer {
-    fn free_segments(&mut self, current: &View) {
-        self.replaced.retain(SegmentHandle::is_in_use);
-        let replaced_bytes: usize = self.replaced.iter().map(SegmentHandle::heap_bytes).sum();
-        self.deleted.0.set_after_free(current.deleted_bytes() + replaced_bytes);
-    }
-}
-
-impl<'a> Copier<'a> {
-    pub(super) fn new(json: JsonType, definition: &'a Definition, now_ms: u64) -> Self {
-        Self { json, key_type: definition.key_type, selection: definition.selection(), now_ms }
-    }
-}
-
-/// Reads the cold values of the changes. Drops the changes that a later one replaces.
-pub(super) fn load(
-    changes: &mut Vec<Change>,
-    copier: Copier<'_>,
-    store: &Store,
-) -> Result<(), ColdReadError> {
-    if changes.iter().all(|change| !matches!(change.stored, Stored::Cold(_))) {
-        return Ok(());
-    }
-    let mut seen = HashSet::new();
-    changes.reverse();
-    changes.retain(|change| seen.insert(change.key.clone()));
-    changes.reverse();
-    copier.load(store, changes.iter_mut().map(|change| &mut change.stored))
-}
-
-pub(super) fn apply(view: View, changes: &[Change], on_failure: &mut dyn FnMut(Failure)) -> View {
-    view.apply(changes.iter().map(|change| (&*change.key, change.stored.source())), on_failure)
 }

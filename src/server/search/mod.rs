@@ -2,8 +2,11 @@
 //! commands or queries. See `docs/internals/search.md`.
 
 mod catalog;
+mod cursor;
 mod entries;
+mod garbage;
 mod index;
+mod queue;
 mod scan;
 mod stored;
 
@@ -18,8 +21,9 @@ use tsubame_config::Config;
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
 
 pub use self::catalog::{Catalog, CatalogError};
+pub use self::cursor::Cursor;
 pub use self::entries::{Entries, MERGE_COMMAND};
-pub use self::index::{Cursor, Failures, Index, Snapshot};
+pub use self::index::{Failures, Index, Snapshot};
 pub use self::scan::ScanProgress;
 pub use self::stored::{JsonType, Stored, read_sources};
 

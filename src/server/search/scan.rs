@@ -9,7 +9,7 @@ use tsubame_search::{Name, View};
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, SEARCH_DB};
 use tsubame_storage::tier::ColdReadError;
 
-use super::index::{Change, apply, load};
+use super::queue::{Change, apply, load};
 use super::stored::{Copier, Stored};
 use super::{Index, SearchIndexes};
 
@@ -58,8 +58,8 @@ impl Index {
         self.scan.lock().iter_mut().for_each(|scan| scan.batch_bytes = 0);
     }
 
-    /// Returns the shard for the next [`SearchIndexes::scan_step`], or `None` if the scan is
-    /// or its batch is complete. The caller is inside a batch until that step ends.
+    /// Returns the shard for the next [`SearchIndexes::scan_step`], or `None` if the scan or
+    /// its batch is complete. The caller is inside a batch until that step ends.
     pub fn next_scan_shards(&self, indexes: &SearchIndexes) -> Option<ShardSet> {
         let mut scan = self.scan.lock();
         let scan = scan.as_mut().filter(|scan| scan.batch_bytes < indexes.queue_bytes_urgent())?;

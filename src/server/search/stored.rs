@@ -97,7 +97,11 @@ pub fn read_sources(
     Ok(copies.into_iter().map(source).collect())
 }
 
-impl Copier<'_> {
+impl<'a> Copier<'a> {
+    pub(super) fn new(json: JsonType, definition: &'a Definition, now_ms: u64) -> Self {
+        Self { json, key_type: definition.key_type, selection: definition.selection(), now_ms }
+    }
+
     /// Copies the value of a key whose shard is latched, even if it has expired.
     pub(super) fn copy(self, ks: &Keyspace<'_>, key: &Key<'_>) -> Stored {
         let found = ks.shard(ks.store.shards.of_slot(key.slot)).db(SEARCH_DB).find(key);

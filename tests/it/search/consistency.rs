@@ -164,6 +164,19 @@ fn scan_takes_in_concurrent_writes_and_further_fields() {
     assert_eq!(info(client, "search", "search_number_of_indexes"), "1");
 }
 
+/// The queued copy of the document lacks the new field.
+#[test]
+fn write_just_before_a_field_is_added_does_not_count_as_missing_it() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    run(client, &[CREATE]);
+    let lines = "HSET d:1 x 1\r\nFT.ALTER i SKIPINITIALSCAN SCHEMA ADD x TAG INDEXMISSING\r\n";
+    client.send_raw(lines.as_bytes()).expect("the server accepts requests");
+    assert_eq!([read(client), read(client)], [":1", "+OK"]);
+    run(client, &["HSET d:2 n 1"]);
+    assert_eq!(keys(client, "ismissing(@x)"), "d:2");
+}
+
 #[test]
 fn cursor_returns_each_document_once_while_they_are_rewritten() {
     let server = start(&[]);

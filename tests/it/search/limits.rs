@@ -111,18 +111,18 @@ fn cursors_are_limited_and_cause_no_eviction() {
     assert!(call(client, &open).starts_with("-The open cursors need more than 4194304 bytes"));
 }
 
-/// Writes 1,000 documents whose index is several times larger than they are.
+/// Writes 100 documents whose index is several times larger than they are.
 fn write_rare_words(client: &mut Client, version: usize) {
-    for first in (0..1000).step_by(100) {
+    for first in (0..100).step_by(10) {
         let mut request = Vec::new();
-        for number in first..first + 100 {
-            let words = (0..100).map(|word| format!("{word}w{number}v{version} "));
+        for number in first..first + 10 {
+            let words = (0..1000).map(|word| format!("{word}w{number}v{version} "));
             encode(&mut request, &["HSET", &format!("d:{number}"), "t", &String::from_iter(words)]);
         }
         client.send_raw(&request).expect("the server accepts requests");
-        (0..100).for_each(|_| assert!(read(client).starts_with(':')));
+        (0..10).for_each(|_| assert!(read(client).starts_with(':')));
     }
-    assert_eq!(count(client, "*"), 1000);
+    assert_eq!(count(client, "*"), 100);
 }
 
 /// Returns `used_memory` and the size of the index, once the indexer has freed its working memory.
@@ -140,6 +140,19 @@ fn settled_bytes(client: &mut Client) -> (u64, u64) {
 }
 
 #[test]
+fn reported_size_of_an_index_is_what_dropping_it_frees() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    run(client, &[CREATE]);
+    write_rare_words(client, 0);
+    let (used, index_bytes) = settled_bytes(client);
+    run(client, &["FT.DROPINDEX i"]);
+    let freed = used - settled_bytes(client).0;
+    assert!(freed.abs_diff(index_bytes) < index_bytes / 25, "{freed} instead of {index_bytes}");
+}
+
+/// The keys are few, so that all could be evicted before the indexer has seen the first deletion.
+#[test]
 fn eviction_counts_the_share_of_each_key_in_the_index() {
     let server =
         start(&["--maxmemory-policy", "allkeys-random", "--maxmemory-eviction-tenacity", "100"]);
@@ -155,7 +168,7 @@ fn eviction_counts_the_share_of_each_key_in_the_index() {
         info(client, "stats", "current_eviction_exceeded_time") == "0"
     });
     let remaining = count(client, "*");
-    assert!(remaining > 450, "{remaining} instead of about 630");
+    assert!(remaining > 45, "{remaining} instead of about 63");
 }
 
 #[test]
@@ -192,6 +205,25 @@ fn building_and_the_old_views_of_cursors_cause_no_eviction() {
     assert_eq!(info(client, "stats", "evicted_keys"), "0");
     wait_until("the oldest cursor is closed", || call(client, &reads[0]) == "-Cursor not found");
     assert!(call(client, &reads[5]).starts_with("[["));
+}
+
+#[test]
+fn writers_that_keep_the_queue_full_do_not_starve_a_scan() {
+    let server = start(&["--maxmemory", "16mb"]);
+    let client = &mut server.client();
+    fill(client, 3000);
+    let (mut request, text) = (Vec::new(), "word ".repeat(4000));
+    (0..20).for_each(|number| encode(&mut request, &["HSET", &format!("d:{number}"), "t", &text]));
+    let mut writer = server.client();
+    writer.send_raw(&request.repeat(2)).expect("the server accepts requests");
+    run(client, &[CREATE]);
+    // Each round fills the queue. The scan needs less than one round per 100 keys.
+    let is_built = (0..100).any(|_| {
+        writer.send_raw(&request).expect("the server accepts requests");
+        (0..20).for_each(|_| assert!(read(&mut writer).starts_with(':')));
+        index_info(client, "indexing") == ":0"
+    });
+    assert!(is_built, "the scan is at {}", index_info(client, "percent_indexed"));
 }
 
 #[test]

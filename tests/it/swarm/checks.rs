@@ -45,7 +45,7 @@ pub(super) fn after_phase(
     let mut router = Router::new(&deployment.addresses());
     let mut found = HashMap::new();
     // No key may expire during the comparisons below.
-    search::drop_temporary(plan, &mut router);
+    search::drop_temporary(plan, &mut router, lost_after.is_some());
     for group in 0..plan.groups {
         router.call(group, [command!["DEL"], plan.keys(group, "brief", BRIEF_KEYS)].concat());
         for hash in plan.keys(group, "hash", HASHES) {

@@ -6,7 +6,7 @@ use rand::seq::IndexedRandom;
 use super::deployment::{
     Deployment, HEADROOM_BYTES, Router, command, counted_memory, expect_ok, info,
 };
-use super::plan::Plan;
+use super::plan::{Feature, Plan};
 use super::workload;
 use crate::support::{Client, wait_until};
 
@@ -50,4 +50,32 @@ pub(super) fn check_overwrites(plan: &Plan, deployment: &Deployment<'_>, rng: &m
     assert_eq!(info(port, "evicted_keys"), evicted, "{name} has evicted keys");
     expect_ok(port, "CONFIG SET maxmemory 0");
     router.call(0, [command!["DEL", key], fillers].concat());
+}
+
+/// Builds an index again and rewrites its documents, which takes several times the headroom of a
+/// server for a moment. The data does not grow, so nothing may be evicted.
+pub(super) fn check_indexing(plan: &Plan, deployment: &Deployment<'_>) {
+    if !plan.has(Feature::Search) {
+        return;
+    }
+    let (mut router, prefix) = (Router::new(&deployment.addresses()), plan.key(0, "words:"));
+    let write = |router: &mut Router, version: &str| {
+        router.call(0, command!["FT.CREATE", "words", "PREFIX", 1, prefix, "SCHEMA", "t", "TEXT"]);
+        for number in 0..10 {
+            let words = String::from_iter((0..5000).map(|it| format!("{it}{version}{number} ")));
+            router.call(0, command!["HSET", format!("{prefix}{number}"), "t", words]);
+        }
+        let found = router.call(0, command!["FT.SEARCH", "words", "*", "LIMIT", 0, 0]);
+        assert_eq!(found.to_string(), "[:10]");
+    };
+    workload::prefill_cache(plan, &deployment.addresses());
+    write(&mut router, "a");
+    let port = router.owner(0);
+    let (evicted, limit) = (info(port, "evicted_keys"), counted_memory(port) + HEADROOM_BYTES);
+    expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
+    router.call(0, command!["FT.DROPINDEX", "words"]);
+    write(&mut router, "b");
+    assert_eq!(info(port, "evicted_keys"), evicted, "indexing has evicted keys");
+    expect_ok(port, "CONFIG SET maxmemory 0");
+    router.call(0, command!["FT.DROPINDEX", "words", "DD"]);
 }

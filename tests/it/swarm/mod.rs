@@ -76,7 +76,7 @@ fn run_seed(seed: u64) {
         workload::create_fixed_keys(&plan, &deployment.addresses());
         workload::create_streams(&plan, &deployment.addresses());
         time_series::create(&plan, &deployment.addresses());
-        search::create(&plan, &deployment.addresses());
+        search::create(&plan, &deployment.addresses(), phase == 0);
         deployment.prepare_for_load();
         history.extend(run_phase(&plan, &mut deployment, &mut operator, rng));
         let lost_after = operator.recover(&mut deployment);
@@ -92,6 +92,7 @@ fn run_seed(seed: u64) {
     }
     if plan.has(Feature::Eviction) {
         eviction::check_overwrites(&plan, &deployment, rng);
+        eviction::check_indexing(&plan, &deployment);
     }
     checks::restart_from_files(&plan, &mut deployment, rng);
     let (kept, sent) = (history.acknowledged(), history.outcomes.len());

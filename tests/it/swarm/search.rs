@@ -17,23 +17,35 @@ const MOVE_SCRIPT: &str = "for i = 3, #ARGV do \
     for _ = 1, 10000 do end end";
 
 /// Creates the index, unless it exists. A crash may have lost it. Also creates a temporary index with
-/// one document per group, whose timer fires during the next phase.
-pub(super) fn create(plan: &Plan, addresses: &Addresses) {
-    if plan.has(Feature::Search) {
-        let router = &mut Router::new(addresses);
-        create_with(router);
-        let keys = Vec::from_iter((0..plan.groups).map(|group| plan.key(group, "temporary")));
+/// one document per group, whose timer fires during the next phase, and one that excludes such keys.
+pub(super) fn create(plan: &Plan, addresses: &Addresses, is_first_phase: bool) {
+    if !plan.has(Feature::Search) {
+        return;
+    }
+    let router = &mut Router::new(addresses);
+    // There are no documents yet, so the option must hide none.
+    create_with(router, if is_first_phase { "SKIPINITIALSCAN" } else { "" });
+    for (name, options) in [("temporary", Vec::new()), ("excluded", command!["SKIPINITIALSCAN"])] {
+        let keys = Vec::from_iter((0..plan.groups).map(|group| plan.key(group, name)));
         for (group, key) in keys.iter().enumerate() {
             router.call(group, command!["HSET", key, "n", group]);
         }
-        let start = command!["FT._CREATEIFNX", "temporary", "TEMPORARY", 1, "PREFIX", keys.len()];
-        router.call(0, [start, keys, command!["SCHEMA", "n", "NUMERIC"]].concat());
+        let start = command!["FT._CREATEIFNX", name, "TEMPORARY", 1, "PREFIX", keys.len()];
+        router.call(0, [start, keys, options, command!["SCHEMA", "n", "NUMERIC"]].concat());
     }
 }
 
-pub(super) fn drop_temporary(plan: &Plan, router: &mut Router) {
-    if plan.has(Feature::Search) {
-        router.call(0, command!["FT._DROPINDEXIFX", "temporary"]);
+/// Drops the temporary indexes, and checks that the excluded keys remain.
+pub(super) fn drop_temporary(plan: &Plan, router: &mut Router, may_have_lost_writes: bool) {
+    if !plan.has(Feature::Search) {
+        return;
+    }
+    for name in ["temporary", "excluded"] {
+        router.call(0, command!["FT._DROPINDEXIFX", name]);
+    }
+    for group in (0..plan.groups).filter(|_| !may_have_lost_writes) {
+        let exists = router.call(group, command!["EXISTS", plan.key(group, "excluded")]);
+        assert_eq!(exists, Reply::Int(1), "the excluded key of group {group} was deleted");
     }
 }
 
@@ -83,7 +95,7 @@ pub(super) fn check_marker(router: &mut Router, port: u16, group: usize) {
 
 /// Returns the ids that the index has for a group, after comparing them with their documents.
 pub(super) fn read(router: &mut Router, group: usize) -> Vec<Reply> {
-    create_with(router);
+    create_with(router, "");
     let query = format!("@group:{{{group}}} common @id:[0 +inf]");
     let search = command!["FT.SEARCH", "index", query, "RETURN", 1, "id", "LIMIT", 0, 1_000_000];
     let hits = items(router.call(group, search));
@@ -93,9 +105,10 @@ pub(super) fn read(router: &mut Router, group: usize) -> Vec<Reply> {
         .collect()
 }
 
-fn create_with(router: &mut Router) {
+fn create_with(router: &mut Router, option: &str) {
     if !items(router.call(0, command!["FT._LIST"])).iter().any(|name| text(name) == "index") {
-        let line = "FT._CREATEIFNX index FILTER exists(@group) SCHEMA group TAG id NUMERIC text TEXT marker TAG SORTABLE";
-        router.call(0, line.split(' ').map(str::to_owned).collect());
+        let schema = "group TAG id NUMERIC text TEXT marker TAG SORTABLE";
+        let line = format!("FT._CREATEIFNX index {option} FILTER exists(@group) SCHEMA {schema}");
+        router.call(0, line.split_whitespace().map(str::to_owned).collect());
     }
 }

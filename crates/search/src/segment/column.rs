@@ -3,11 +3,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use tsubame_base::sys::size_class;
 use tsubame_hnsw::Vector;
 
 use super::{Bitmap, Doc, Terms};
 use crate::shape::Shape;
-use crate::strings::Interner;
+use crate::strings::{Interner, allocated_bytes};
 
 /// Only the members for the type of the field are used. A document can have several values.
 #[derive(Debug, Default)]
@@ -103,19 +104,25 @@ impl Column {
     }
 
     pub(crate) fn vector_bytes(&self) -> usize {
-        self.vectors.len() * self.vectors.first().map_or(0, |it| size_of_val(it) + it.heap_bytes())
+        let each = self.vectors.first().map_or(0, |vector| {
+            let elements = vector.bytes().len();
+            size_class(elements) + size_class(vector.heap_bytes() - elements)
+        });
+        allocated_bytes(&self.vectors) + self.vectors.len() * each
     }
 
     pub(crate) fn sort_key_bytes(&self) -> usize {
-        self.sort_keys.strings.heap_bytes() + size_of_val(&self.sort_numbers[..])
+        self.sort_keys.strings.heap_bytes() + allocated_bytes(&self.sort_numbers)
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
         self.missing.serialized_size()
             + self.tags.heap_bytes()
             + self.sort_key_bytes()
-            + 4 * (self.docs.len() + self.order.len())
-            + 8 * (self.numbers.len() + self.longitudes.len())
+            + allocated_bytes(&self.docs)
+            + allocated_bytes(&self.order)
+            + allocated_bytes(&self.numbers)
+            + allocated_bytes(&self.longitudes)
             + self.vector_bytes()
             + self.shapes.iter().map(|shape| 24 + shape.heap_bytes()).sum::<usize>()
     }

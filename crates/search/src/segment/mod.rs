@@ -11,13 +11,14 @@ use std::sync::OnceLock;
 
 use hashbrown::HashTable;
 pub(crate) use roaring::RoaringBitmap as Bitmap;
+use tsubame_base::sys::size_class;
 
 pub(crate) use self::block::{Occurrence, Posting};
 pub(crate) use self::build::SegmentBuilder;
 pub(crate) use self::column::Column;
 pub(crate) use self::terms::Terms;
 use crate::slots::SlotIndex;
-use crate::strings::{Strings, hasher};
+use crate::strings::{Strings, allocated_bytes, hasher};
 
 /// The number of a document in its segment.
 pub(crate) type Doc = u32;
@@ -39,7 +40,7 @@ pub(crate) struct Segment {
     columns: Vec<Column>,
     /// The documents by hash slot. Only a cluster needs this, and builds it on first use.
     pub by_slot: OnceLock<SlotIndex>,
-    /// The size of all of the above, except for `by_slot`.
+    /// What the allocator has reserved for all of the above, except for `by_slot`.
     pub bytes: usize,
 }
 
@@ -90,9 +91,9 @@ impl Segment {
         self.keys.shrink_to_fit();
         self.text.seal();
         self.columns.iter_mut().for_each(Column::seal);
-        self.bytes = size_of::<Self>()
+        self.bytes = size_class(size_of::<Self>())
             + self.keys.heap_bytes()
-            + self.by_key.allocation_size()
+            + size_class(self.by_key.allocation_size())
             + shrink(&mut self.digests)
             + shrink(&mut self.norms)
             + shrink(&mut self.expiries)
@@ -112,7 +113,7 @@ pub(crate) fn hash_key(key: &[u8]) -> u64 {
 /// Frees the spare capacity of a list, and returns its size in bytes.
 fn shrink<T>(list: &mut Vec<T>) -> usize {
     list.shrink_to_fit();
-    size_of_val(&list[..])
+    allocated_bytes(list)
 }
 
 pub(crate) fn to_list(docs: &Bitmap) -> Vec<Doc> {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::block::{BLOCK_DOCS, Block, PADDING, Posting, PostingsWriter};
 use super::{Bitmap, Doc, to_list};
-use crate::strings::Strings;
+use crate::strings::{Strings, allocated_bytes};
 
 /// A search for each item of a list is faster than a merge, if the other one is this much longer.
 const SEARCH_RATIO: usize = 8;
@@ -167,7 +167,7 @@ impl Terms {
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
-        let lists = size_of_val(&self.counts[..]) + size_of_val(&self.skips[..]);
+        let lists = allocated_bytes(&self.counts) + allocated_bytes(&self.skips);
         self.names.heap_bytes() + self.postings.heap_bytes() + lists
     }
 }

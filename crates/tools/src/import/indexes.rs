@@ -54,6 +54,9 @@ struct Index {
     definition: Vec<Bytes>,
     /// A copy is permanent, because the queries on the source would not keep it alive.
     is_temporary: bool,
+    /// The definition may differ from that of the source. Redis shows a line break in a name as `\n`
+    /// or `\r`, and does not escape a backslash.
+    is_ambiguous: bool,
     aliases: Vec<Bytes>,
     /// The groups of each word.
     synonyms: BTreeMap<Bytes, Vec<Bytes>>,
@@ -74,6 +77,9 @@ async fn read(source: &Deployment, losses: &Losses<'_>) -> Result<BTreeMap<Bytes
         let index =
             read_index(node, &name).await?.ok_or("the source does not show its definition".into());
         let checked = index.and_then(|index| {
+            if index.is_ambiguous {
+                return Err("FT.INFO shows \\n or \\r, which may stand for a line break".into());
+            }
             let words = Vec::from_iter(index.definition.iter().map(|word| &word[..]));
             Definition::parse(Words(&words)).map_err(|error| error.to_string()).map(|_| index)
         });
@@ -205,11 +211,15 @@ async fn read_index(node: &Node, name: &Bytes) -> Result<Option<Index>> {
     let synonyms =
         unless_refused(call::<HashMap<Bytes, Vec<Bytes>>>(node, "FT.SYNDUMP", [name]).await)?;
     let Some((mut info, synonyms)) = info.zip(synonyms) else { return Ok(None) };
+    let is_redis = !info.contains_key("aliases");
     let aliases = words(info.remove("aliases"));
     let is_temporary = info.contains_key("temporary");
     let unknown = || Error::Other(format!("the FT.INFO of {} has an unknown form", node.address));
     let definition = definition(info).ok_or_else(unknown)?;
-    Ok(Some(Index { definition, is_temporary, aliases, synonyms: synonyms.into_iter().collect() }))
+    let has_escape = |word: &Bytes| word.windows(2).any(|it| matches!(it, br"\n" | br"\r"));
+    let is_ambiguous = is_redis && definition.iter().any(has_escape);
+    let synonyms = synonyms.into_iter().collect();
+    Ok(Some(Index { definition, is_temporary, is_ambiguous, aliases, synonyms }))
 }
 
 fn definition(mut info: Items) -> Option<Vec<Bytes>> {

@@ -152,10 +152,23 @@ fn import_works_with_redis_stack() {
     write(&source, &["FT.CREATE index LANGUAGE hindi SCHEMA name TEXT"]);
     let report = fail(&Server::start(&[]), &source, "", "cannot be copied: Invalid language");
     assert_eq!(lost_keys(&report), ["series", "sums"]);
+    write(&source, &["FT.DROPINDEX index"]);
+    source.client().call(&["FT.CREATE", "index", "PREFIX", "1", "a\nb", "SCHEMA", "n", "TEXT"]);
+    fail(&Server::start(&[]), &source, "", "may stand for a line break");
+}
+
+#[test]
+fn index_is_refused_if_its_source_may_have_escaped_a_line_break() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    write(&source, &[r"FT.CREATE i PREFIX 1 a\nb SCHEMA t TEXT"]);
+    let line = format!("{} --from 127.0.0.1:{}", address(&target), start_future_proxy(source.port));
+    failed(finish(spawn_line(&line)), "may stand for a line break");
+    succeed(&target, &source, "");
 }
 
 /// Forwards connections to `port`. Each payload gets a future RDB version and, except for a module
-/// value, a type that does not exist yet. `INFO` reports `SADD` as the command `NEXT`.
+/// value, a type that does not exist yet. `INFO` reports `SADD` as the command `NEXT`, and
+/// `FT.INFO` has no aliases, as in Redis.
 fn start_future_proxy(port: u16) -> u16 {
     fn forward_replies(server: TcpStream, mut client: TcpStream) -> io::Result<()> {
         let (mut server, mut line) = (BufReader::new(server), Vec::new());
@@ -172,6 +185,9 @@ fn start_future_proxy(port: u16) -> u16 {
                     bulk[at + 8..at + 12].copy_from_slice(b"next");
                 }
                 line.extend(bulk);
+            }
+            if line == b"+aliases\r\n" {
+                line = b"+unknown\r\n".into();
             }
             client.write_all(&std::mem::take(&mut line))?;
         }
