@@ -5,9 +5,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tsubame_base::sys::TemporaryMemory;
+use tsubame_storage::keyspace::Keyspace;
 
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, on_worker};
@@ -26,6 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The most time slices of a scan between two passes over all indexes.
 const SCAN_SLICES_MAX: usize = 64;
 
+/// How long the thread waits for a time slice of a scan, which a long script can delay.
+const SCAN_SLICE_WAIT: Duration = Duration::from_millis(40);
+
 /// How long the work on a graph runs until its result is published.
 const LINK_STEP: Duration = Duration::from_millis(200);
 
@@ -42,6 +46,17 @@ enum Due {
 pub fn replace_indexes(server: &Arc<Server>, catalog: Catalog) {
     server.search.replace(&server.engine.store, catalog);
     wake_indexer(server);
+}
+
+/// Drops or rebuilds the indexes if the running section has flushed or swapped their database. That
+/// can no longer be rolled back.
+pub fn apply_index_reset(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
+    if let Some(reset) = ks.effects.documents.reset.take() {
+        let is_loading = server.status.is_rejecting(RejectReason::Loading);
+        let map = server.sharding().map(|it| it.map()).filter(|it| it.is_primary() && !is_loading);
+        server.search.reset(ks.store, reset, map.as_ref().map(|it| it.stable_slots()));
+        wake_indexer(server);
+    }
 }
 
 /// Wakes the thread. Starts it if there is an index, or tries again at the next call.
@@ -63,9 +78,7 @@ impl Executor {
     #[inline(never)]
     pub(super) fn queue_documents(&mut self) {
         let server = self.server.clone();
-        if server.search.apply_reset(&mut self.keyspace(0)) {
-            wake_indexer(&server);
-        }
+        apply_index_reset(&server, &mut self.keyspace(0));
         server.search.set_maxmemory(server.config.maxmemory.get());
         server.search.queue_changes(&mut self.keyspace(0));
     }
@@ -149,30 +162,40 @@ fn advance_scan(server: &Arc<Server>, index: &Arc<Index>) -> Due {
     for _ in 0..SCAN_SLICES_MAX {
         if index.scan_progress().is_none() || index.is_retired() {
             return Due::WhenWoken;
-        } else if server.status.is_rejecting(RejectReason::Loading) {
+        } else if server.status.is_rejecting(RejectReason::Loading)
+            || index.has_scan_task.swap(true, Ordering::SeqCst)
+        {
             return Due::Soon;
         }
-        let index = index.clone();
-        match on_worker(server, move |executor| scan_slice(executor, &index)).wait(server) {
-            Some(None) => {}
-            due => return due.flatten().unwrap_or(Due::WhenWoken),
+        let (index, started, mut has_waited) = (index.clone(), Instant::now(), false);
+        let slice = on_worker(server, move |executor| {
+            let result = scan_slice(executor, &index, has_waited);
+            has_waited = true;
+            result.inspect(|_| index.has_scan_task.store(false, Ordering::SeqCst))
+        });
+        match slice.wait_while(|| started.elapsed() < SCAN_SLICE_WAIT) {
+            Some(true) => {}
+            Some(false) => break,
+            None => return Due::Soon,
         }
     }
     Due::Now
 }
 
-/// Returns `None` if only the time slice is over.
-fn scan_slice(executor: &mut Executor, index: &Index) -> Result<Option<Due>, Stop> {
+/// Returns `false` if the batch is complete. After a wait it takes one step only, because it may hold
+/// the locks of some keys.
+fn scan_slice(executor: &mut Executor, index: &Index, has_waited: bool) -> Result<bool, Stop> {
     let (server, start) = (executor.server.clone(), executor.ticks());
     executor.read_clock();
-    while executor.micros(executor.ticks().wrapping_sub(start)) < 2 * TASK_SLICE_US {
+    loop {
         let Some(shards) = index.next_scan_shards(&server.search).filter(|_| !index.is_retired())
         else {
-            return Ok(Some(Due::Now));
+            return Ok(false);
         };
-        if !executor.with_shards(&shards, |it| server.search.scan_step(index, &it.keyspace(0)))? {
-            return Ok(Some(Due::Soon));
+        executor.with_shards(&shards, |it| server.search.scan_step(index, &it.keyspace(0)))??;
+        if has_waited || executor.micros(executor.ticks().wrapping_sub(start)) >= 2 * TASK_SLICE_US
+        {
+            return Ok(true);
         }
     }
-    Ok(None)
 }

@@ -124,6 +124,10 @@ fn start_or_resume(call: &mut Call<'_>) -> Result<(), Stop> {
         monitor::feed(call);
     } else {
         run_with_locks(call)?;
+        if is_resumed && call.command.is_write() {
+            // Another worker may have logged its writes.
+            call.executor.claim_logged_writes();
+        }
     }
     let Call { executor, client, args, out, .. } = call;
     if executor.transaction.is_on_fiber() {

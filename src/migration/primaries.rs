@@ -160,9 +160,19 @@ async fn ask(
             Err(PeerError::TooLong(_)) => {
                 return Err(replied("more data than proto-max-bulk-len allows"));
             }
+            Err(PeerError::Rejected(text)) if is_transient(&text) => {
+                let text = format!("TRYAGAIN The node {host}:{port} replied: {text}");
+                return Err(CommandError::Raw(text));
+            }
             Err(PeerError::Rejected(text) | PeerError::Unexpected(text)) => {
                 return Err(replied(&text));
             }
         }
     }
+}
+
+/// Returns `true` for the errors that a node gives during a failover or a restart.
+fn is_transient(error: &str) -> bool {
+    let code = error.trim_start_matches('-').split(' ').next().unwrap_or_default();
+    ["CLUSTERDOWN", "LOADING", "MASTERDOWN", "NOREPLICAS", "READONLY", "TRYAGAIN"].contains(&code)
 }

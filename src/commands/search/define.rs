@@ -16,7 +16,7 @@ use super::{INDEX, READ, check_access, error, sync, transaction_error};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, ManualCx, Run,
 };
-use crate::dispatch::{Pool, replace_indexes, wake_indexer};
+use crate::dispatch::{Pool, apply_index_reset, replace_indexes};
 use crate::server::search::{Catalog, CatalogError, Entries, Index};
 use crate::server::{RejectReason, Server};
 
@@ -296,9 +296,7 @@ fn apply(
     edit: EditFn,
 ) -> Result<(Option<usize>, Entries), CommandError> {
     // An earlier command of the transaction may have flushed the database.
-    if server.search.apply_reset(ks) {
-        wake_indexer(server);
-    }
+    apply_index_reset(server, ks);
     let catalog = Catalog::clone(&server.search.catalog());
     let before = (server.is_cluster && !origin.is_replay()).then(|| catalog.entries());
     let mut state = Edit { server, ks, origin, catalog, count: None, skips_scan: false };
@@ -309,7 +307,7 @@ fn apply(
     replace_indexes(server, catalog);
     match &changes {
         Some(changes) => sync::propagate(ks, changes, skips_scan),
-        None => ks.non_key_changed(),
+        None => sync::record_change(ks),
     }
     Ok((count, changes.unwrap_or_default()))
 }

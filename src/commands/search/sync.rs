@@ -13,6 +13,7 @@ use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_consensus::Admission;
 use tsubame_search::Name;
 use tsubame_storage::keyspace::{Keyspace, SEARCH_DB};
+use tsubame_storage::oplog::ChangeScope;
 
 use super::attempt::building_error;
 use super::define::{Deletion, WRITE, check_expired, delete_documents, expire, start_index};
@@ -20,7 +21,7 @@ use super::shards::disjoint_union;
 use super::{INDEX, READ, check_access, error};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
 use crate::dispatch::{
-    Executor, Pool, Restrictions, replace_indexes, spawn_on_pool, under_barrier, wake_indexer,
+    Executor, Pool, Restrictions, apply_index_reset, replace_indexes, spawn_on_pool, under_barrier,
 };
 use crate::migration::query_other_primaries;
 use crate::server::search::{Catalog, CatalogError, Entries, Index, MERGE_COMMAND};
@@ -238,9 +239,23 @@ pub(super) fn purge_everywhere(
         }
     };
     purge("CHECK")?;
-    purge("DELETE").map_err(|cause| {
+    purge("DELETE").and_then(|()| wait_for_commit(server)).map_err(|cause| {
         error(format_args!("ERR Only some documents were deleted. Repeat the command: {cause}"))
     })
+}
+
+/// With strong consistency, waits until the writes of this node have committed. Other nodes must not
+/// learn of a later change before that. Blocks.
+fn wait_for_commit(server: &Server) -> CommandResult {
+    let (offset, started) = (server.offset_of_all_writes(), Instant::now());
+    let time_limit = Duration::from_millis(server.config.node_timeout_ms());
+    while server.engine.durable_offset.committed() < offset {
+        if started.elapsed() > time_limit || server.is_stopping() {
+            return Err(error("TRYAGAIN The replicas of this node have not confirmed the change"));
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
 }
 
 /// Runs `f` under the barrier, when this node accepts writes. Blocks.
@@ -249,11 +264,14 @@ pub(super) fn on_primary<R: Send + 'static>(
     f: impl Fn(&Arc<Server>, &mut Keyspace<'_>) -> Result<R, CommandError> + Send + Sync + 'static,
 ) -> Result<R, CommandError> {
     let (f, started) = (Arc::new(f), Instant::now());
-    while started.elapsed() < PAUSE_WAIT && !server.replication.is_replica() {
+    // With strong consistency, a write that cannot commit would delay the reads.
+    let may_write = |server: &Server| !server.replication.is_replica() && !server.lacks_replicas();
+    while started.elapsed() < PAUSE_WAIT && may_write(server) {
         let f = f.clone();
         let ticket = under_barrier(server, move |executor| {
             let server = executor.server.clone();
-            let accepts_writes = !server.replication.is_replica()
+            let accepts_writes = may_write(&server)
+                && server.data_admission() == Admission::Run
                 && !server.status.is_rejecting(RejectReason::Loading)
                 && server.pause.kind(unix_ms()).is_none();
             accepts_writes.then(|| f(&server, &mut executor.keyspace(SEARCH_DB)))
@@ -267,10 +285,16 @@ pub(super) fn on_primary<R: Send + 'static>(
     Err(error("TRYAGAIN This node does not accept writes now"))
 }
 
+/// Counts a change of the catalog. A read of any key may reveal it, and so waits until it is durable.
+pub(super) fn record_change(ks: &mut Keyspace<'_>) {
+    ks.non_key_changed();
+    ks.effects.log.record_key(ChangeScope::Everything);
+}
+
 /// Logs changed entries for the replicas and the AOF.
 pub(super) fn propagate(ks: &mut Keyspace<'_>, changes: &Entries, skips_scan: bool) {
     if !changes.is_empty() {
-        ks.non_key_changed();
+        record_change(ks);
         ks.propagate_as(|command| {
             let command = command.arg(MERGE_COMMAND).arg(changes.encode());
             if skips_scan { command.arg(SKIP_SCAN) } else { command }
@@ -345,9 +369,7 @@ fn apply_entries(
     entries: Entries,
     skips_scan: bool,
 ) -> CommandResult {
-    if server.search.apply_reset(ks) {
-        wake_indexer(server);
-    }
+    apply_index_reset(server, ks);
     if skips_scan {
         server.search.apply_queues(ks.store);
     }

@@ -41,7 +41,7 @@ use self::limit::{CopyLimit, STALL_TIMEOUT};
 use self::spool::Spool;
 use self::stream::{Sequencer, SnapshotWriter};
 use self::walker::Walker;
-use crate::dispatch::{Executor, ShardWalk, Task, under_barrier};
+use crate::dispatch::{Executor, ShardWalk, Task, apply_index_reset, under_barrier};
 use crate::persistence::{Persistence, spill_area};
 use crate::server::Server;
 use crate::server::slot_migrations::SlotMigration;
@@ -316,7 +316,7 @@ fn create_snapshot_point(
     let importing = server.slot_migrations.active_imports();
     let libraries = server.scripting.functions.get();
     // The running transaction may have flushed the database.
-    server.search.apply_reset(&mut executor.keyspace(0));
+    apply_index_reset(&server, &mut executor.keyspace(0));
     let mut aux_fields = at_snapshot_point(executor);
     if let Some(slots) = &copier.lost_slots {
         let mut ranges = String::new();

@@ -2,9 +2,13 @@
 //!
 //! Of two entries for a name, the greater one wins, so all nodes converge in whatever order they
 //! merge. A deleted name keeps its version.
+//!
+//! A flush removes the entries of one node only. It leaves a *flush record* with the slots of that
+//! node and the versions that it had. A version is deleted once such records cover all slots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
+use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_search::{Name, wire};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -17,6 +21,10 @@ pub const MERGE_COMMAND: &str = "FT._MERGE";
 /// The first byte of the key of an entry. Indexes and aliases share their names.
 const INDEX: u8 = b'i';
 const DICTIONARY: u8 = b'd';
+
+/// The key of a flush record continues with ranges of slots. Its history has its own version,
+/// followed by the flushed ones.
+const FLUSH: u8 = b'f';
 
 /// Only the latest deletions are remembered.
 const DELETED_MAX: usize = 10_000;
@@ -130,11 +138,12 @@ impl Catalog {
     ///
     /// Fails without a change to any index if an entry is malformed.
     pub fn merge(&mut self, entries: Entries, skips_scan: bool) -> Result<Entries, CatalogError> {
-        let (newer, mut extensions) = (self.newer(entries), Vec::new());
+        let (mut newer, mut extensions) = (self.newer(entries), Vec::new());
         for (key, (history, statements)) in &newer.0 {
             match key.split_first() {
                 Some((&INDEX, name)) => extensions.extend(self.replace_index(name, statements)?),
                 Some((&DICTIONARY, name)) => self.replace_dictionary(name, statements)?,
+                Some((&FLUSH, ranges)) if statements.is_empty() => _ = decode_slots(ranges)?,
                 _ => return Err(CatalogError::Malformed),
             }
             self.versions.insert(key.clone(), history.clone());
@@ -149,16 +158,48 @@ impl Catalog {
                 _ => self.define(words),
             })?;
         }
+        let deletions = self.flushed_everywhere();
+        if !deletions.is_empty() {
+            newer.0.extend(self.merge(deletions, false)?.0);
+        }
         self.forget_old_deletions();
         Ok(newer)
     }
 
     /// Returns the catalog after `FLUSHALL`. A flush deletes nothing on the other nodes, so the
-    /// names get no new versions, and return unless those nodes are flushed too.
-    pub(super) fn flushed(&self) -> Self {
+    /// names get no new versions, and return unless those nodes are flushed too. `slots` are those of
+    /// a primary in a cluster.
+    pub(super) fn flushed(&self, slots: Option<&SlotSet>) -> Self {
         let mut flushed = Self::default();
         flushed.versions.extend(self.deletions().map(|(it, key)| (key.clone(), it.clone())));
+        let versions = Vec::from_iter(self.defined().filter_map(|it| it.0.first().copied()));
+        if let Some((slots, newest)) = slots.zip(versions.iter().max()) {
+            let record = flushed.versions.entry(key(FLUSH, &wire::encode(&slots.ranges())));
+            let history = record.or_default();
+            let time = history.first().map_or(0, |last| last.0.saturating_add(1)).max(newest.0);
+            *history = [(time, 0)].into_iter().chain(versions).collect();
+        }
         flushed
+    }
+
+    /// Returns deletions for the entries that have been flushed from all slots. They are the same on
+    /// every node.
+    fn flushed_everywhere(&self) -> Entries {
+        let records = Vec::from_iter(self.versions.iter().filter_map(|(key, history)| {
+            let slots = decode_slots(key.strip_prefix(&[FLUSH])?).ok()?;
+            Some((slots, HashSet::<&Version>::from_iter(history.get(1..)?)))
+        }));
+        let deletion = |(history, key): (&History, &Name)| {
+            let (version, mut slots) = (history.first()?, SlotSet::new());
+            records
+                .iter()
+                .filter(|it| it.1.contains(version))
+                .for_each(|it| slots.insert_all(&it.0));
+            let next = (version.0.checked_add(1)?, version.1);
+            let history = [next].into_iter().chain(history.iter().copied()).take(HISTORY_MAX);
+            (slots.len() == SLOTS).then(|| (key.clone(), (history.collect(), Vec::new())))
+        };
+        Entries(self.defined().filter_map(deletion).collect())
     }
 
     /// Returns the statements that are still to be applied, because the index stays.
@@ -203,13 +244,26 @@ impl Catalog {
         })
     }
 
-    fn deletions(&self) -> impl Iterator<Item = (&History, &Name)> {
-        let exists = |key: &[u8]| match key.split_first() {
+    fn is_defined(&self, key: &[u8]) -> bool {
+        match key.split_first() {
             Some((&DICTIONARY, name)) => self.dictionaries.contains_key(name),
-            Some((_, name)) => self.indexes.contains_key(name) || self.aliases.contains_key(name),
-            None => false,
-        };
-        self.versions.iter().filter(move |it| !exists(it.0)).map(|(key, history)| (history, key))
+            Some((&INDEX, name)) => {
+                self.indexes.contains_key(name) || self.aliases.contains_key(name)
+            }
+            _ => false,
+        }
+    }
+
+    fn defined(&self) -> impl Iterator<Item = (&History, &Name)> {
+        self.versions.iter().filter(|it| self.is_defined(it.0)).map(|(key, history)| (history, key))
+    }
+
+    /// Includes the flush records.
+    fn deletions(&self) -> impl Iterator<Item = (&History, &Name)> {
+        self.versions
+            .iter()
+            .filter(|it| !self.is_defined(it.0))
+            .map(|(key, history)| (history, key))
     }
 
     fn forget_old_deletions(&mut self) {
@@ -222,4 +276,16 @@ impl Catalog {
 
 fn key(kind: u8, name: &[u8]) -> Name {
     [&[kind], name].concat().into()
+}
+
+fn decode_slots(bytes: &[u8]) -> Result<SlotSet, CatalogError> {
+    let (mut slots, mut next) = (SlotSet::new(), 0);
+    for (first, last) in wire::decode::<Vec<(u16, u16)>>(bytes)? {
+        if first < next || last < first || last >= SLOTS {
+            return Err(CatalogError::Malformed);
+        }
+        (first..=last).for_each(|slot| _ = slots.insert(slot));
+        next = last + 1;
+    }
+    Ok(slots)
 }

@@ -58,6 +58,8 @@ pub struct Index {
     writer: Mutex<Writer>,
     /// `None` once all existing keys have been queued.
     pub(super) scan: Mutex<Option<Scan>>,
+    /// A worker has a time slice of the scan to run.
+    pub has_scan_task: AtomicBool,
     /// The argument of [`Index::exclude_existing_keys`], until a scan adds those keys.
     excludes_since: Mutex<Option<u64>>,
     pub failures: Mutex<Failures>,
@@ -124,6 +126,7 @@ impl Index {
             published: ArcSwap::from_pointee(snapshot),
             writer: Mutex::default(),
             scan: Some(Scan::default()).into(),
+            has_scan_task: false.into(),
             excludes_since: Mutex::default(),
             failures: Mutex::default(),
             cursors: Mutex::default(),

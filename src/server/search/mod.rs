@@ -17,6 +17,7 @@ use std::thread::Thread;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
+use tsubame_cluster::SlotSet;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
 
@@ -141,17 +142,16 @@ impl SearchIndexes {
             .any(|index| index.queued_bytes() >= self.queue_bytes_max() && covers(index))
     }
 
-    /// Drops or rebuilds the indexes if the running section has flushed or swapped their database.
-    /// That can no longer be rolled back. Returns `true` if it has.
-    pub fn apply_reset(&self, ks: &mut Keyspace<'_>) -> bool {
-        let Some(reset) = ks.effects.documents.reset.take() else { return false };
+    /// Drops or rebuilds the indexes after a flush or a swap of their database. `slots` are those of a
+    /// primary in a cluster. See [`SearchIndexes::replace`] for the duties of the caller.
+    pub fn reset(&self, store: &Store, reset: DatabaseReset, slots: Option<&SlotSet>) {
         self.announced.lock().clear();
+        self.synced_map_version.store(0, Ordering::Relaxed);
         let catalog = match reset {
-            DatabaseReset::Flushed => self.catalog().flushed(),
+            DatabaseReset::Flushed => self.catalog().flushed(slots),
             DatabaseReset::Swapped => self.catalog().emptied(),
         };
-        self.replace(ks.store, catalog);
-        true
+        self.replace(store, catalog);
     }
 
     /// Queues the current values of the keys that the running section has changed, as one batch per

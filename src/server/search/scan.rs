@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use tsubame_base::shard::ShardSet;
+use tsubame_base::shard::{LockTarget, ShardSet};
 use tsubame_search::{Name, View};
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, SEARCH_DB};
 use tsubame_storage::tier::ColdReadError;
@@ -76,14 +76,18 @@ impl SearchIndexes {
     /// The caller holds the global barrier.
     pub fn scan_if_small(&self, index: &Index, ks: &Keyspace<'_>) {
         if ks.db_len(SEARCH_DB) <= IMMEDIATE_SCAN_KEYS_MAX && !ks.effects.undo.is_active() {
-            while index.next_scan_shards(self).is_some() && self.scan_step(index, ks) {}
+            while index.next_scan_shards(self).is_some() && self.scan_step(index, ks).is_ok() {}
         }
     }
 
-    /// Queues some keys of a latched shard. Returns `false` if the scan waits for a transaction.
-    pub fn scan_step(&self, index: &Index, ks: &Keyspace<'_>) -> bool {
+    /// Queues some keys of a latched shard.
+    ///
+    /// # Errors
+    ///
+    /// Returns the locks to wait for, if transactions own all remaining keys of the shard.
+    pub fn scan_step(&self, index: &Index, ks: &Keyspace<'_>) -> Result<(), LockTarget> {
         let (definition, mut state) = (index.definition(), index.scan.lock());
-        let Some(scan) = &mut *state else { return true };
+        let Some(scan) = &mut *state else { return Ok(()) };
         let (copier, db) =
             (Copier::new(self.json, &definition, ks.now_ms), ks.shard(scan.shard).db(SEARCH_DB));
         let (mut changes, mut bytes, end) = (Vec::new(), 0, scan.visited + STEP_KEYS as u64);
@@ -117,14 +121,16 @@ impl SearchIndexes {
             scan.batch_bytes += changes.iter().map(Change::bytes).sum::<usize>();
             index.push(changes, self);
         }
-        let is_waiting = is_at_end && !scan.locked.is_empty();
-        if is_at_end && !is_waiting {
+        if is_at_end && !scan.locked.is_empty() {
+            let hashes = scan.locked.iter().map(|name| Key::new(name).hash).collect();
+            return Err(LockTarget::Keys { hashes, is_long: false });
+        } else if is_at_end {
             (scan.shard, scan.table, scan.cursor) = (scan.shard + 1, 0, 0);
             if scan.shard == ks.store.shards.count() {
                 index.finish_scan(&mut state);
             }
         }
-        !is_waiting
+        Ok(())
     }
 
     /// Returns a view with the uncommitted changes of the caller, who holds the global barrier.

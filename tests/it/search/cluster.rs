@@ -2,11 +2,13 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use rustix::process::Signal;
 use tsubame_storage::keyspace::key_slot;
 
 use super::{count, index_info, keys, run, start};
 use crate::strong::Cluster;
-use crate::support::commands::{assert_replies, call};
+use crate::support::commands::{assert_replies, call, info};
+use crate::support::lock_holder::{allow_time_for, read};
 use crate::support::{Client, Reply, wait_until};
 use crate::tools::cluster::{address, finish, spawn};
 
@@ -160,6 +162,77 @@ fn simultaneous_definitions_all_take_effect() {
     }
     (0..3).for_each(|node| assert_eq!(cluster.call(node, "FLUSHALL"), "+OK"));
     assert_eq!(cluster.call(0, "FT._LIST"), "[]");
+}
+
+#[test]
+fn flush_of_every_primary_deletes_definitions_that_have_returned_meanwhile() {
+    let cluster = form(3, 4, "");
+    let definitions = [CREATE, "FT.ALIASADD a i", "FT.DICTADD d word"];
+    for order in [[0, 1, 2], [2, 1, 0], [1, 1, 0]] {
+        run(&mut cluster.nodes[order[1]].client(), &definitions);
+        for (step, node) in order.into_iter().enumerate() {
+            assert_eq!(cluster.call(node, "FLUSHALL"), "+OK");
+            let is_complete = step == 2 && order[0] != order[1];
+            let expected = if is_complete { ["[]", "[]"] } else { ["[+i]", r#"["word"]"#] };
+            let found = ["FT._LIST", "FT.DICTDUMP d"].map(|line| cluster.call(order[0], line));
+            assert_eq!(found, expected, "step {step} of {order:?}");
+        }
+    }
+    assert_eq!(cluster.call(2, "FLUSHALL"), "+OK");
+    assert_eq!(cluster.call(0, "FT.SEARCH a *"), "-a: no such index");
+    wait_until("the replica has no index", || {
+        cluster.call(3, "INFO search").contains("of_indexes:0")
+    });
+}
+
+#[test]
+fn wait_covers_a_change_of_an_index_on_every_worker() {
+    let cluster = form(1, 2, "--cluster-node-timeout 60000");
+    for (number, mut client) in [(); 4].map(|()| cluster.nodes[0].client()).into_iter().enumerate()
+    {
+        assert_replies(&mut client, &[("SET key 1", "+OK"), ("WAIT 1 0", ":1")]);
+        let create = format!("FT.CREATE i{number} SCHEMA g TAG");
+        cluster.nodes[1].while_stopped(|| {
+            assert_replies(&mut client, &[(&create, "+OK"), ("WAIT 1 1", ":0")]);
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn changes_wait_for_the_replicas_of_a_strong_shard_and_never_delay_its_reads() {
+    let cluster = Cluster::start(2, 4, "--cluster-copies-min 2");
+    let (client, other) = (&mut cluster.nodes[0].client(), &mut cluster.nodes[1].client());
+    let has_indexes =
+        |client: &mut _, count| info(client, "search", "search_number_of_indexes") == count;
+    run(client, &[CREATE, "HSET d:{b} g x", "HSET other:{b} g x"]);
+    run(other, &["HSET d:{a} g x"]);
+    cluster.nodes[2].while_stopped(|| {
+        client.send(&["FT.DROPINDEX", "i", "DD"]).expect("sent");
+        wait_until("the other shard deletes", || call(other, "DBSIZE") == ":0");
+        // After a failover, the command could not be repeated without its index.
+        allow_time_for(|| has_indexes(other, "0"));
+        assert!(has_indexes(other, "1"));
+    });
+    assert_eq!(read(client), "+OK");
+    let mut reader = cluster.nodes[0].client();
+    cluster.nodes[2].while_stopped(|| {
+        client.send(&["FT.CREATE", "j", "SCHEMA", "g", "TAG"]).expect("sent");
+        wait_until("the index spreads", || has_indexes(other, "1"));
+        reader.send(&["FT.GET", "j", "other:{b}"]).expect("sent");
+        allow_time_for(|| reader.has_reply());
+        assert!(!reader.has_reply());
+    });
+    assert_eq!([read(client), read(&mut reader)], ["+OK", r#"["g", "x"]"#]);
+
+    cluster.nodes[3].signal(Signal::TERM);
+    cluster.wait_for_info(1, "shard_state", "too-few-copies");
+    let reply = call(client, CREATE);
+    assert!(reply.contains("not reached all nodes yet") && reply.contains("TRYAGAIN"), "{reply}");
+    assert_replies(
+        other,
+        &[("FT._LIST", "[+j]"), ("DBSIZE", ":0"), ("FT.SEARCH j * LIMIT 0 0", "[:1]")],
+    );
 }
 
 #[test]

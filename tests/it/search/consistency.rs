@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{CREATE, count, fill, index_info, keys, query, run, start};
+use super::{CREATE, count, fill, index_info, is_scanning, keys, query, run, start};
 use crate::support::commands::{assert_replies, call, info};
-use crate::support::lock_holder::{Form, Holder, park, read};
+use crate::support::lock_holder::{Form, Holder, park, parked_count, read};
 use crate::support::{COMPACT_ALL, DEMOTE_ALL, Reply, wait_until};
 
 #[test]
@@ -162,6 +162,33 @@ fn scan_takes_in_concurrent_writes_and_further_fields() {
     assert_eq!([count(client, "common"), count(client, "@x:{later}")], [2800, 2900]);
     assert_eq!([index_info(client, "indexing"), index_info(client, "num_docs")], [":0", ":2900"]);
     assert_eq!(info(client, "search", "search_number_of_indexes"), "1");
+}
+
+#[test]
+fn scan_waits_in_line_for_a_locked_key_while_other_indexes_advance() {
+    let server = start(&["--busy-reply-threshold", "600000"]);
+    let client = &mut server.client();
+    fill(client, 3000);
+    run(client, &["FT.CREATE other PREFIX 1 o: SCHEMA g TAG", CREATE]);
+    assert_eq!(count(client, "*"), 3000);
+    // A change of the catalog waits for all transactions, so the key is locked after it.
+    let mut holder = Holder::connect(&server);
+    holder.client.send_raw(b"CLIENT REPLY SKIP\r\nFT.ALTER i SCHEMA ADD x TAG\r\n").expect("sent");
+    holder.send(Form::Eval, &["d:1"], "", "");
+    holder.wait_until_running();
+    let size = info(client, "search", "search_used_memory_indexes");
+    run(client, &["HSET o:1 g x"]);
+    wait_until("the indexer runs", || info(client, "search", "search_used_memory_indexes") != size);
+    wait_until("the scan ends, although the key is never free", || {
+        let (mut next, parked) = (Holder::connect(&server), parked_count(client));
+        next.send(Form::Eval, &["d:1"], "", "");
+        wait_until("the next script waits", || parked_count(client) > parked);
+        std::mem::replace(&mut holder, next).release();
+        holder.wait_until_running();
+        !is_scanning(client)
+    });
+    holder.release();
+    assert_eq!(count(client, "@x:{later}"), 3000);
 }
 
 /// The queued copy of the document lacks the new field.

@@ -1,6 +1,6 @@
 //! Memory, time, permissions and deployments.
 
-use super::{CREATE, count, fill, index_info, keys, query, run, start};
+use super::{CREATE, count, fill, index_info, is_scanning, keys, query, run, start};
 use crate::support::commands::{assert_replies, call, info};
 use crate::support::lock_holder::{park_with_id, parked_count, read};
 use crate::support::{Client, DEMOTE_ALL, encode, wait_until};
@@ -207,23 +207,16 @@ fn building_and_the_old_views_of_cursors_cause_no_eviction() {
     assert!(call(client, &reads[5]).starts_with("[["));
 }
 
+/// Each write fills the queue, and so waits for a pass of the indexer. The scan needs about six.
 #[test]
-fn writers_that_keep_the_queue_full_do_not_starve_a_scan() {
-    let server = start(&["--maxmemory", "16mb"]);
+fn writer_that_keeps_the_queue_full_does_not_starve_a_scan() {
+    let server = start(&["--threads", "1", "--maxmemory", "16mb"]);
     let client = &mut server.client();
     fill(client, 3000);
-    let (mut request, text) = (Vec::new(), "word ".repeat(4000));
-    (0..20).for_each(|number| encode(&mut request, &["HSET", &format!("d:{number}"), "t", &text]));
-    let mut writer = server.client();
-    writer.send_raw(&request.repeat(2)).expect("the server accepts requests");
+    run(client, &[&format!("HSET d:0 t {}", "x".repeat(300_000))]);
     run(client, &[CREATE]);
-    // Each round fills the queue. The scan needs less than one round per 100 keys.
-    let is_built = (0..100).any(|_| {
-        writer.send_raw(&request).expect("the server accepts requests");
-        (0..20).for_each(|_| assert!(read(&mut writer).starts_with(':')));
-        index_info(client, "indexing") == ":0"
-    });
-    assert!(is_built, "the scan is at {}", index_info(client, "percent_indexed"));
+    run(client, &["HSET d:0 n 1"; 40]);
+    assert!(!is_scanning(client));
 }
 
 #[test]
@@ -258,15 +251,12 @@ fn full_queue_delays_only_the_writers_of_its_index() {
 fn index_counts_towards_maxmemory_and_loses_evicted_keys() {
     let server = start(&["--maxmemory-policy", "allkeys-random"]);
     let client = &mut server.client();
-    let used =
-        |client: &mut _| info(client, "memory", "used_memory").parse::<u64>().expect("a number");
     fill(client, 10_000);
     run(client, &[CREATE]);
     assert_eq!(count(client, "common"), 10_000);
-    let index_bytes: u64 =
-        info(client, "search", "search_used_memory_indexes").parse().expect("a number");
+    let (used, index_bytes) = settled_bytes(client);
     assert!((500_000..2_000_000).contains(&index_bytes), "the index has {index_bytes} bytes");
-    let max = used(client) - index_bytes / 2;
+    let max = used - index_bytes / 2;
     run(client, &[&format!("CONFIG SET maxmemory {max}")]);
     wait_until("keys are evicted", || info(client, "stats", "evicted_keys") != "0");
     run(client, &["CONFIG SET maxmemory 0"]);

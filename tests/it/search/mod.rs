@@ -6,7 +6,7 @@ mod limits;
 mod persistence;
 mod temporary;
 
-use crate::support::commands::call;
+use crate::support::commands::{call, info};
 use crate::support::{Client, Reply, Server, encode, wait_until};
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG n NUMERIC";
@@ -66,6 +66,11 @@ fn keys(client: &mut Client, text: &str) -> String {
 fn count(client: &mut Client, text: &str) -> i64 {
     let reply = query(client, text, &["LIMIT", "0", "0"]).to_string();
     reply.trim_matches(['[', ':', ']']).parse().unwrap_or_else(|_| panic!("{text}: {reply}"))
+}
+
+/// Unlike `FT.INFO`, this does not wait for the scan.
+fn is_scanning(client: &mut Client) -> bool {
+    info(client, "search", "search_number_of_active_indexes_indexing") != "0"
 }
 
 /// Returns an item of `FT.INFO i`.

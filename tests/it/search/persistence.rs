@@ -1,6 +1,6 @@
 //! Definitions in files, on replicas and in backups.
 
-use super::{CREATE, count, index_info, keys, query, run, start};
+use super::{CREATE, index_info, keys, query, run, start};
 use crate::backup::Storage;
 use crate::support::commands::{assert_replies, call, info};
 use crate::support::{Client, DEMOTE_ALL, Reply, encode, wait_until};
@@ -104,18 +104,6 @@ fn import_creates_the_indexes_of_its_source() {
         call(&mut server.client(), "FT.INFO json").split("+num_docs").next().map(str::to_owned)
     });
     assert_eq!(actual, expected);
-}
-
-#[test]
-fn import_ends_after_the_index_has_scanned_the_target() {
-    let (source, target) = (start(&[]), start(&[]));
-    run(&mut source.client(), &[CREATE]);
-    let (client, text) = (&mut target.client(), "word ".repeat(200));
-    let script = "for i = 1, 5000 do redis.call('HSET', 'd:' .. i, 't', ARGV[1]) end";
-    assert_eq!(client.call(&["EVAL", script, "0", &text]), Reply::NullBulk);
-    import::succeed(&target, &source, "--replace");
-    assert_eq!(index_info(client, "indexing"), ":0");
-    assert_eq!(count(client, "word"), 5000);
 }
 
 /// A graph that is built again differs, because the scan finds the keys in another order.

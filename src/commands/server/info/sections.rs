@@ -386,6 +386,8 @@ pub(super) fn search(out: &mut InfoWriter<'_>) {
 fn search_fields(out: &mut InfoWriter<'_>) {
     let search = &out.server.search;
     out.field("search_number_of_indexes", search.catalog().indexes().len());
+    let scanning = search.catalog().indexes().filter(|it| it.scan_progress().is_some()).count();
+    out.field("search_number_of_active_indexes_indexing", scanning);
     out.field("search_used_memory_indexes", search.heap_bytes());
 }
 

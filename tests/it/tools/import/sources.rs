@@ -158,6 +158,19 @@ fn import_works_with_redis_stack() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn import_ends_after_a_late_index_has_scanned_the_target() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    let script = "for i = 1, 1500 do redis.call('HSET', i, 't', string.rep('word ', 2000)) end";
+    source.client().call(&["EVAL", script, "0"]);
+    let tool = follow(&target, &source, "");
+    write(&source, &["FT.CREATE i SKIPINITIALSCAN SCHEMA t TEXT"]);
+    succeeded(terminate(tool));
+    let info = node_text(&target, "INFO search");
+    assert!(info.contains("indexes:1") && info.contains("indexing:0"), "{info}");
+}
+
+#[test]
 fn index_is_refused_if_its_source_may_have_escaped_a_line_break() {
     let (source, target) = (Server::start(&[]), Server::start(&[]));
     write(&source, &[r"FT.CREATE i PREFIX 1 a\nb SCHEMA t TEXT"]);
