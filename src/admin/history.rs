@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::Serialize;
+use tsubame_base::CompactSort;
 use tsubame_base::sys::{cpu_seconds, os, thread_cpu_seconds, unix_ms};
 use tsubame_storage::stats::CoarseHistogram;
 
@@ -185,7 +186,7 @@ fn sample(server: &Server, before: &Totals, now: &Totals) -> Sample {
             percentile(99.0),
         ));
     }
-    commands.sort_by(|a, b| b.2.total_cmp(&a.2));
+    commands.compact_sort_by(|a, b| b.2.total_cmp(&a.2));
     commands.truncate(COMMANDS_MAX);
 
     let rates = now.counters.iter().zip(&before.counters);

@@ -53,8 +53,8 @@ pub fn replace_indexes(server: &Arc<Server>, catalog: Catalog) {
 pub fn apply_index_reset(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
     if let Some(reset) = ks.effects.documents.reset.take() {
         let is_loading = server.status.is_rejecting(RejectReason::Loading);
-        let map = server.sharding().map(|it| it.map()).filter(|it| it.is_primary() && !is_loading);
-        server.search.reset(ks.store, reset, map.as_ref().map(|it| it.stable_slots()));
+        let map = server.sharding().filter(|_| !is_loading).map(|it| it.map());
+        server.search.reset(ks.store, reset, map.as_ref().map(|it| &***it));
         wake_indexer(server);
     }
 }

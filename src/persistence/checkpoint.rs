@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use tsubame_base::CompactSort;
 use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
 use tsubame_blocklog::RestoredBlocks;
 use tsubame_config::Config;
@@ -231,7 +232,7 @@ fn write_stream(server: &Server, out: &mut impl Write) -> io::Result<()> {
     let mut dbs: Vec<_> =
         (0..shards.count()).flat_map(|shard| shards.data(&held, shard).dbs().iter()).collect();
     dbs.retain(|(_, db)| !db.is_empty());
-    dbs.sort_by_key(|(number, _)| *number);
+    dbs.compact_sort_by_key(|(number, _)| *number);
     for are_stubs in [true, false] {
         encoder.aux(&mut bytes, STUBS_AUX_FIELD, if are_stubs { "1" } else { "0" });
         for parts in dbs.chunk_by(|a, b| a.0 == b.0) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
+use tsubame_base::CompactSort;
 use tsubame_base::sys::Buffer;
 
 use super::PushBatch;
@@ -29,7 +30,7 @@ impl Monitors {
         client.pin();
         let mut clients = self.clients.write();
         clients.push(client.clone());
-        clients.sort_by_key(|client| client.conn());
+        clients.compact_sort_by_key(|client| client.conn());
         self.count.store(clients.len(), Ordering::Relaxed);
     }
 

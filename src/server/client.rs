@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tsubame_acl::{Account, Credential};
+use tsubame_base::CompactSort;
 use tsubame_base::protocol::{OwnedArgs, RespVersion};
 use tsubame_base::shard::BlockHandle;
 use tsubame_base::sys::Buffer;
@@ -92,7 +93,7 @@ impl SubscriptionSet {
     /// Returns the names in subscription order, as Valkey does for small sets.
     pub fn in_order(&self) -> Vec<Box<[u8]>> {
         let mut names: Vec<_> = self.sequence_numbers.iter().collect();
-        names.sort_unstable_by_key(|(_, number)| **number);
+        names.compact_sort_by_key(|(_, number)| **number);
         names.into_iter().map(|(name, _)| name.clone()).collect()
     }
 }

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use tsubame_base::CompactSort;
+
 /// A worker with a lower load does not migrate connections.
 const LOAD_MIN: f64 = 0.01;
 /// A worker with at least this load passes connections to a less loaded one.
@@ -102,7 +104,7 @@ impl Placement {
         if load < LOAD_MIN {
             return moves;
         }
-        conns.sort_unstable_by_key(|conn| conn.affinity);
+        conns.compact_sort_by_key(|conn| conn.affinity);
         // Only an overloaded worker collects units, so that the others allocate nothing.
         let mut units = (load >= OVERLOAD).then(Vec::new);
         for group in conns.chunk_by(|a, b| a.affinity == b.affinity) {
@@ -153,7 +155,7 @@ impl Placement {
         if self.load(from, now_ms) < OVERLOAD || gap(self) < IMBALANCE_MIN {
             return;
         }
-        units.sort_by(|a, b| b.load.total_cmp(&a.load));
+        units.compact_sort_by(|a, b| b.load.total_cmp(&a.load));
         for unit in units {
             // Moving a unit as large as the gap would only swap the two loads.
             if unit.load <= 0.75 * gap(self) {

@@ -8,6 +8,8 @@ mod identity;
 pub mod protocol;
 pub mod shard;
 pub mod shared_bytes;
+mod sort;
 pub mod sys;
 
 pub use identity::Identity;
+pub use sort::CompactSort;

@@ -4,6 +4,8 @@
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
+use tsubame_base::CompactSort;
+
 use super::NodeId;
 use super::message::{MessageType, NodeFlags};
 use super::node::{Node, NodeKey};
@@ -163,7 +165,7 @@ pub fn slot_ranges(cluster: &Cluster) -> Vec<(u16, u16, usize)> {
         node.slots.ranges().into_iter().map(move |(from, to)| (from, to, shard))
     };
     let mut ranges: Vec<_> = slot_owners(cluster).enumerate().flat_map(ranges_of).collect();
-    ranges.sort_unstable();
+    ranges.compact_sort();
     ranges
 }
 

@@ -6,6 +6,8 @@
 use std::collections::HashMap;
 use std::fmt;
 
+use tsubame_base::CompactSort;
+
 use super::message::NodeFlags;
 use super::node::{Node, NodeKey};
 use super::settings::{ClientAnnounce, EndpointType};
@@ -253,7 +255,7 @@ impl SlotMap {
     /// Returns the nodes to which this node is moving slots key by key.
     pub fn migration_targets(&self) -> Vec<NodeId> {
         let mut targets = Vec::from_iter(self.migrating.values().map(|it| usize::from(*it)));
-        targets.sort_unstable();
+        targets.compact_sort();
         targets.dedup();
         targets.into_iter().filter_map(|it| Some(self.nodes.get(it)?.id)).collect()
     }
@@ -263,11 +265,20 @@ impl SlotMap {
         self.importing.keys().copied().filter(|_| self.ok && self.is_primary()).collect()
     }
 
+    /// Returns the IDs of the nodes that own slots, sorted.
+    pub fn owner_ids(&self) -> Vec<NodeId> {
+        let owners = self.owners.chunk_by(u16::eq).map(|run| usize::from(run[0]));
+        let mut ids = Vec::from_iter(owners.filter_map(|it| Some(self.nodes.get(it)?.id)));
+        ids.compact_sort();
+        ids.dedup();
+        ids
+    }
+
     /// Returns the IP address and the client port of each other node that owns slots or is in `also`.
     pub fn other_owners(&self, also: &[NodeId], is_tls: bool) -> Vec<(String, u16)> {
         let mut owners: Vec<u16> = self.owners.chunk_by(u16::eq).map(|run| run[0]).collect();
         owners.extend((0..).zip(&self.nodes).filter(|it| also.contains(&it.1.id)).map(|it| it.0));
-        owners.sort_unstable();
+        owners.compact_sort();
         owners.dedup();
         let others = owners.into_iter().filter(|owner| *owner != self.myself);
         let nodes = others.filter_map(|owner| self.nodes.get(usize::from(owner)));

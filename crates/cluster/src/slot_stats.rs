@@ -1,5 +1,7 @@
 //! Per-slot usage statistics for CLUSTER SLOT-STATS.
 
+use tsubame_base::CompactSort;
+
 /// The counters of a slot, summed over all workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SlotUsage {
@@ -43,7 +45,7 @@ impl Metric {
 
 /// Sorts slots by a metric. Ties are ordered by ascending slot number.
 pub fn sort_by_metric(slots: &mut [(u16, SlotUsage)], metric: Metric, descending: bool) {
-    slots.sort_by(|(slot, usage), (other_slot, other)| {
+    slots.compact_sort_by(|(slot, usage), (other_slot, other)| {
         let order = metric.value(usage).cmp(&metric.value(other));
         let order = if descending { order.reverse() } else { order };
         order.then(slot.cmp(other_slot))

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use tsubame_base::CompactSort;
 use tsubame_cluster::NodeId;
 
 /// A node uses its system clock if that is at most this far from the shard's clock.
@@ -80,7 +81,7 @@ impl ShardClock {
         if !self.is_measured {
             let mut offsets: Vec<i64> =
                 self.peers.values().copied().chain([self.applied_ms]).collect();
-            offsets.sort_unstable();
+            offsets.compact_sort();
             self.estimate_ms = offsets[(offsets.len() - 1) / 2];
             self.apply();
         }

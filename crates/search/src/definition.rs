@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tsubame_base::CompactSort;
 use tsubame_json::Path;
 
 use crate::error::{invalid, shown};
@@ -244,7 +245,7 @@ impl Definition {
         } else if words.eat("STOPWORDS") {
             let list = words.counted("STOPWORDS")?.0.iter();
             let mut list: Vec<Name> = list.map(|it| lowercase((*it).into()).into()).collect();
-            list.sort_unstable();
+            list.compact_sort();
             list.dedup();
             self.stop_words = Some(list);
         } else if words.eat("SKIPINITIALSCAN") {

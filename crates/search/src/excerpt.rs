@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
+use tsubame_base::CompactSort;
+
 use crate::query::Pattern;
 use crate::strings::hasher;
 use crate::text::{self, lowercase, unescape};
@@ -143,9 +145,9 @@ fn summarize(
             if text.len() <= bytes_max { text.len() } else { last.map_or(0, |it| it.span.end) };
         return write_marked(text, (0..len, &[]), (tags, true), out);
     }
-    fragments.sort_by_key(|it| std::cmp::Reverse(it.1));
+    fragments.compact_sort_by_key(|it| std::cmp::Reverse(it.1));
     fragments.truncate(summary.fragments);
-    fragments.sort_by_key(|it| it.0.start);
+    fragments.compact_sort_by_key(|it| it.0.start);
     let mut written = 0;
     for (index, (core, _)) in fragments.iter().enumerate() {
         let context = summary.words.saturating_sub(core.len() - 1).saturating_mul(WORD_BYTES / 2);

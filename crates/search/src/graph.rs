@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use tsubame_base::CompactSort;
 use tsubame_hnsw::{Id, Vector, VectorIndex};
 
 use crate::segment::Column;
@@ -238,7 +239,7 @@ impl LinkStep {
             );
         }
         // The earlier versions of a document can have the same vector.
-        found.sort_unstable_by_key(|(vector, is_live)| (vector.serial(), !is_live));
+        found.compact_sort_by_key(|(vector, is_live)| (vector.serial(), !is_live));
         found.dedup_by_key(|it| it.0.serial());
         found.truncate(count);
         found

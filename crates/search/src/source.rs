@@ -1,5 +1,6 @@
 //! Copies of the values of keys, as the engine receives them.
 
+use tsubame_base::CompactSort;
 use tsubame_json::Document;
 
 use crate::Name;
@@ -89,7 +90,7 @@ impl Selection {
 
     pub(crate) fn only<'a>(names: impl Iterator<Item = &'a [u8]>) -> Self {
         let mut names: Vec<&[u8]> = names.collect();
-        names.sort_unstable();
+        names.compact_sort();
         names.dedup();
         Self::Only(names.into_iter().map(Name::from).collect())
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rpds::RedBlackTreeSetSync;
+use tsubame_base::CompactSort;
 
 use crate::query::Pattern;
 use crate::text::{is_derived, lowercase};
@@ -87,7 +88,7 @@ impl Plan for SpellCheck {
             }
             let score = |name: &Name| (counts.get(name).map_or(0.0, |it| it / all), name.clone());
             let mut corrections = Vec::from_iter(near.into_iter().map(score));
-            corrections.sort_by(|a, b| b.0.total_cmp(&a.0));
+            corrections.compact_sort_by(|a, b| b.0.total_cmp(&a.0));
             found.push((word.into(), corrections));
         }
         Ok(found)

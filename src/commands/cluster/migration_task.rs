@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use tsubame_base::CompactSort;
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_cluster::NodeId;
 
@@ -111,7 +112,7 @@ fn all_tasks(server: &Server) -> Vec<Arc<SlotMigration>> {
             && migrations.iter().all(|migration| migration.name != request.name)
     });
     let mut tasks = [migrations, requests].concat();
-    tasks.sort_by_key(|task| Reverse(task.started_s));
+    tasks.compact_sort_by_key(|task| Reverse(task.started_s));
     tasks
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use tsubame_base::CompactSort;
 use tsubame_search::{Language, PROPERTIES_MAX, Query, QueryOptions, Scorer, Words};
 
 use super::attempt::Attempt;
@@ -155,7 +156,7 @@ fn parse_parameters(words: Words<'_>) -> Result<Pairs<'_>, CommandError> {
     };
     let mut parameters: Vec<(&[u8], &[u8])> =
         pairs.iter().map(|[name, value]| (*name, *value)).collect();
-    parameters.sort_unstable_by_key(|parameter| parameter.0);
+    parameters.compact_sort_by_key(|parameter| parameter.0);
     match parameters.windows(2).find(|pair| pair[0].0 == pair[1].0) {
         Some(pair) => {
             Err(error(format_args!("Duplicate parameter `{}`", pair[0].0.escape_ascii())))

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use tsubame_base::CompactSort;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, RespVersion};
 use tsubame_cluster::{NodeId, SLOTS, SlotSet};
 use tsubame_search::{Corpus, Host, Name, Plan, Slots, View, wire};
@@ -249,7 +250,7 @@ impl Attempt<'_> {
             answers.extend(targets);
         }
         answers.retain(|answer| !answer.part.is_empty());
-        answers.sort_by_cached_key(|answer| answer.slots.0.iter().next());
+        answers.compact_sort_by_key(|answer| answer.slots.0.iter().next());
         Ok(answers.into_iter().map(|answer| answer.part).collect())
     }
 

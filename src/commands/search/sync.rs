@@ -100,7 +100,7 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&CATALOG, &MERGE, &PURGE];
 pub fn cron(executor: &Executor, elapsed_ms: u64) {
     let server = &executor.server;
     let (catalog, map) = (server.search.catalog(), server.sharding().map(|it| it.map()));
-    if catalog.is_empty() {
+    if !catalog.has_entries() {
         return;
     } else if server.replication.is_replica() {
         // The queries go to the primary.

@@ -1,5 +1,6 @@
 //! HOTKEYS, from Redis 8.6: finds the keys that use the most CPU time and network traffic.
 
+use tsubame_base::CompactSort;
 use tsubame_base::protocol::{Args, Reply, parse_i64};
 use tsubame_cluster::SLOTS;
 use tsubame_storage::stats::{HotKeyOptions, KeyCost};
@@ -220,7 +221,7 @@ fn parse_slots(
         }
         slots.push(slot);
     }
-    slots.sort_unstable();
+    slots.compact_sort();
     if slots.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(CommandError::err("duplicate slot number"));
     }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 
+use tsubame_base::CompactSort;
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, ObjType};
 use tsubame_types::listpack::Value;
@@ -154,7 +155,7 @@ pub(super) fn intersection_candidates<'a>(
 ) -> impl Iterator<Item = (Value<'a>, bool)> {
     let mut sets = operands.iter().copied().collect::<Option<Vec<&Set>>>().unwrap_or_default();
     // Check smaller sets first, because they are more likely to reject a member.
-    sets.sort_by_key(|set| set.len());
+    sets.compact_sort_by_key(|set| set.len());
     let members = sets.first().copied().into_iter().flat_map(Set::iter);
     members.map(move |member| (member, sets[1..].iter().all(|set| set.contains_value(member))))
 }
@@ -175,7 +176,7 @@ pub(super) fn visit_difference<'a>(
     let Some((Some(first), others)) = operands.split_first() else { return };
     let mut others: Vec<&Set> = others.iter().flatten().copied().collect();
     // Check larger sets first, because they are more likely to contain the member.
-    others.sort_by_key(|set| Reverse(set.len()));
+    others.compact_sort_by_key(|set| Reverse(set.len()));
     for member in first.iter() {
         if !others.iter().any(|set| set.contains_value(member)) && !visit(member) {
             return;

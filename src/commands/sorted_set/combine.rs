@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 
+use tsubame_base::CompactSort;
 use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_storage::keyspace::{Key, Keyspace, ObjType};
@@ -390,7 +391,7 @@ fn combine(
     if operation != Operation::Difference {
         // Start with the smallest input, so that only its members are looked up in the others.
         // Scores are summed in this order.
-        weighted.sort_by_key(|(source, _)| source.len());
+        weighted.compact_sort_by_key(|(source, _)| source.len());
     }
     let steps = match operation {
         Operation::Union => {

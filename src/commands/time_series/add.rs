@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use tsubame_base::CompactSort;
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass};
 use tsubame_timeseries::{Added, DuplicatePolicy, Sample, Series, TYPE};
@@ -153,7 +154,7 @@ fn madd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             Ok((key, sample))
         }));
     }
-    names.sort_unstable();
+    names.compact_sort();
     names.dedup();
     links::lock(cx, &names)?;
     links::offload_write(cx, cost, &names)?;

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tsubame_base::CompactSort;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_search::{Aggregation, View};
 
@@ -54,7 +55,7 @@ impl Index {
         let mut cursors = self.cursors.lock();
         let view_of = |(id, it): (&u64, &Cursor)| Some((*id, it.pipeline.as_ref()?.1.clone()?));
         let mut views = Vec::from_iter(cursors.iter().filter_map(view_of));
-        views.sort_unstable_by_key(|it| Reverse(it.1.sequence));
+        views.compact_sort_by_key(|it| Reverse(it.1.sequence));
         let (newest, mut seen, mut bytes) =
             (views.first().map(|it| it.1.sequence), HashSet::new(), 0);
         for (id, old) in views {

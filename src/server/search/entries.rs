@@ -3,12 +3,13 @@
 //! Of two entries for a name, the greater one wins, so all nodes converge in whatever order they
 //! merge. A deleted name keeps its version.
 //!
-//! A flush removes the entries of one node only. It leaves a *flush record* with the slots of that
-//! node and the versions that it had. A version is deleted once such records cover all slots.
+//! A flush removes the entries of one node only. It leaves a *flush record* with the versions that
+//! it had. A version is deleted once every owner of slots has such a record of it.
 
 use std::collections::{BTreeMap, HashSet};
 
-use tsubame_cluster::{SLOTS, SlotSet};
+use tsubame_base::CompactSort;
+use tsubame_cluster::slot_map::SlotMap;
 use tsubame_search::{Name, wire};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -22,8 +23,8 @@ pub const MERGE_COMMAND: &str = "FT._MERGE";
 const INDEX: u8 = b'i';
 const DICTIONARY: u8 = b'd';
 
-/// The key of a flush record continues with ranges of slots. Its history has its own version,
-/// followed by the flushed ones.
+/// The key of a flush record continues with the ID of its node. Its history has a time with a digest
+/// of the owners of slots, followed by the flushed versions.
 const FLUSH: u8 = b'f';
 
 /// Only the latest deletions are remembered.
@@ -97,6 +98,11 @@ impl Catalog {
         Entries(entries)
     }
 
+    /// Returns `true` if there is anything to tell other nodes, even if only deletions.
+    pub fn has_entries(&self) -> bool {
+        !self.is_empty() || !self.versions.is_empty()
+    }
+
     /// Returns a value that is the same on nodes with the same entries.
     pub fn digest(&self) -> u64 {
         let indexes = self.indexes.keys().chain(self.aliases.keys()).map(|name| (INDEX, name));
@@ -143,7 +149,7 @@ impl Catalog {
             match key.split_first() {
                 Some((&INDEX, name)) => extensions.extend(self.replace_index(name, statements)?),
                 Some((&DICTIONARY, name)) => self.replace_dictionary(name, statements)?,
-                Some((&FLUSH, ranges)) if statements.is_empty() => _ = decode_slots(ranges)?,
+                Some((&FLUSH, _)) if statements.is_empty() => {}
                 _ => return Err(CatalogError::Malformed),
             }
             self.versions.insert(key.clone(), history.clone());
@@ -167,39 +173,52 @@ impl Catalog {
     }
 
     /// Returns the catalog after `FLUSHALL`. A flush deletes nothing on the other nodes, so the
-    /// names get no new versions, and return unless those nodes are flushed too. `slots` are those of
-    /// a primary in a cluster.
-    pub(super) fn flushed(&self, slots: Option<&SlotSet>) -> Self {
+    /// names get no new versions, and return unless those nodes are flushed too. With a `map`, an owner
+    /// of slots leaves a flush record.
+    pub(super) fn flushed(&self, map: Option<&SlotMap>) -> Self {
         let mut flushed = Self::default();
         flushed.versions.extend(self.deletions().map(|(it, key)| (key.clone(), it.clone())));
         let versions = Vec::from_iter(self.defined().filter_map(|it| it.0.first().copied()));
-        if let Some((slots, newest)) = slots.zip(versions.iter().max()) {
-            let record = flushed.versions.entry(key(FLUSH, &wire::encode(&slots.ranges())));
-            let history = record.or_default();
+        if let Some((map, newest)) = map.zip(versions.iter().max())
+            && let owners = map.owner_ids()
+            && owners.contains(map.my_id())
+        {
+            let history = flushed.versions.entry(key(FLUSH, map.my_id().as_bytes())).or_default();
             let time = history.first().map_or(0, |last| last.0.saturating_add(1)).max(newest.0);
-            *history = [(time, 0)].into_iter().chain(versions).collect();
+            let owners = set_digest(owners.iter().map(|id| &id.as_bytes()[..]));
+            *history = [(time, owners)].into_iter().chain(versions).collect();
         }
         flushed
     }
 
-    /// Returns deletions for the entries that have been flushed from all slots. They are the same on
-    /// every node.
+    /// Returns deletions for the entries that all owners of slots have flushed, and for their aliases.
+    /// They are the same on every node.
     fn flushed_everywhere(&self) -> Entries {
-        let records = Vec::from_iter(self.versions.iter().filter_map(|(key, history)| {
-            let slots = decode_slots(key.strip_prefix(&[FLUSH])?).ok()?;
-            Some((slots, HashSet::<&Version>::from_iter(history.get(1..)?)))
-        }));
-        let deletion = |(history, key): (&History, &Name)| {
-            let (version, mut slots) = (history.first()?, SlotSet::new());
-            records
-                .iter()
-                .filter(|it| it.1.contains(version))
-                .for_each(|it| slots.insert_all(&it.0));
-            let next = (version.0.checked_add(1)?, version.1);
-            let history = [next].into_iter().chain(history.iter().copied()).take(HISTORY_MAX);
-            (slots.len() == SLOTS).then(|| (key.clone(), (history.collect(), Vec::new())))
+        // The nodes that have flushed a version, by that version and the owners at the time.
+        let mut nodes = BTreeMap::<(Version, u64), Vec<&[u8]>>::new();
+        for (key, history) in &self.versions {
+            if let ([FLUSH, node @ ..], [(_, owners), versions @ ..]) = (&**key, &history[..]) {
+                versions.iter().for_each(|it| nodes.entry((*it, *owners)).or_default().push(node));
+            }
+        }
+        nodes.retain(|(_, owners), nodes| set_digest(nodes.iter().copied()) == *owners);
+        let flushed = HashSet::<Version>::from_iter(nodes.keys().map(|it| it.0));
+        let is_flushed = |key: &[u8]| {
+            self.versions.get(key).and_then(|it| it.first()).is_some_and(|it| flushed.contains(it))
         };
-        Entries(self.defined().filter_map(deletion).collect())
+        let loses_index = |entry: &[u8]| {
+            let target = entry.strip_prefix(&[INDEX]).and_then(|name| self.aliases.get(name));
+            target.is_some_and(|name| {
+                self.indexes.contains_key(name) && is_flushed(&key(INDEX, name))
+            })
+        };
+        let deletion = |(history, key): (&History, &Name)| {
+            let next = history.first().and_then(|(time, id)| Some((time.checked_add(1)?, *id)))?;
+            let history = [next].into_iter().chain(history.iter().copied()).take(HISTORY_MAX);
+            Some((key.clone(), (history.collect(), Vec::new())))
+        };
+        let deleted = self.defined().filter(|it| is_flushed(it.1) || loses_index(it.1));
+        Entries(deleted.filter_map(deletion).collect())
     }
 
     /// Returns the statements that are still to be applied, because the index stays.
@@ -269,7 +288,7 @@ impl Catalog {
     fn forget_old_deletions(&mut self) {
         let mut deletions =
             Vec::from_iter(self.deletions().map(|it| (it.0.first().copied(), it.1.clone())));
-        deletions.sort_unstable();
+        deletions.compact_sort();
         deletions.iter().rev().skip(DELETED_MAX).for_each(|it| _ = self.versions.remove(&it.1));
     }
 }
@@ -278,14 +297,7 @@ fn key(kind: u8, name: &[u8]) -> Name {
     [&[kind], name].concat().into()
 }
 
-fn decode_slots(bytes: &[u8]) -> Result<SlotSet, CatalogError> {
-    let (mut slots, mut next) = (SlotSet::new(), 0);
-    for (first, last) in wire::decode::<Vec<(u16, u16)>>(bytes)? {
-        if first < next || last < first || last >= SLOTS {
-            return Err(CatalogError::Malformed);
-        }
-        (first..=last).for_each(|slot| _ = slots.insert(slot));
-        next = last + 1;
-    }
-    Ok(slots)
+/// The order of the items does not matter.
+fn set_digest<'a>(items: impl Iterator<Item = &'a [u8]>) -> u64 {
+    items.map(xxh3_64).fold(0, u64::wrapping_add)
 }

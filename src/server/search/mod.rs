@@ -17,7 +17,7 @@ use std::thread::Thread;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use tsubame_cluster::SlotSet;
+use tsubame_cluster::slot_map::SlotMap;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
 
@@ -142,13 +142,13 @@ impl SearchIndexes {
             .any(|index| index.queued_bytes() >= self.queue_bytes_max() && covers(index))
     }
 
-    /// Drops or rebuilds the indexes after a flush or a swap of their database. `slots` are those of a
-    /// primary in a cluster. See [`SearchIndexes::replace`] for the duties of the caller.
-    pub fn reset(&self, store: &Store, reset: DatabaseReset, slots: Option<&SlotSet>) {
+    /// Drops or rebuilds the indexes after a flush or a swap of their database. `map` is that of a
+    /// cluster, unless the node is loading. See [`SearchIndexes::replace`] for the duties of the caller.
+    pub fn reset(&self, store: &Store, reset: DatabaseReset, map: Option<&SlotMap>) {
         self.announced.lock().clear();
         self.synced_map_version.store(0, Ordering::Relaxed);
         let catalog = match reset {
-            DatabaseReset::Flushed => self.catalog().flushed(slots),
+            DatabaseReset::Flushed => self.catalog().flushed(map),
             DatabaseReset::Swapped => self.catalog().emptied(),
         };
         self.replace(store, catalog);

@@ -178,11 +178,27 @@ fn flush_of_every_primary_deletes_definitions_that_have_returned_meanwhile() {
             assert_eq!(found, expected, "step {step} of {order:?}");
         }
     }
+    assert_eq!(cluster.call(0, "FT.ALIASADD later i"), "+OK");
     assert_eq!(cluster.call(2, "FLUSHALL"), "+OK");
-    assert_eq!(cluster.call(0, "FT.SEARCH a *"), "-a: no such index");
-    wait_until("the replica has no index", || {
-        cluster.call(3, "INFO search").contains("of_indexes:0")
-    });
+    for node in [0, 3] {
+        wait_until("the deletion spreads", || {
+            cluster.call(node, "INFO search").contains("of_indexes:0")
+        });
+    }
+    run(&mut cluster.nodes[0].client(), &[CREATE, "FT.ALIASADD later i"]);
+}
+
+#[test]
+fn flushes_do_not_add_up_across_a_change_of_the_primaries() {
+    let mut cluster = form(2, 2, "");
+    let new = cluster.add_node();
+    run(&mut cluster.nodes[0].client(), &[CREATE, "FLUSHALL"]);
+    let line = format!("CLUSTER SETSLOT 0 NODE {}", cluster.id(new));
+    [new, 0, 1].into_iter().for_each(|node| cluster.wait_for_reply(node, &line, "+OK"));
+    (0..3).for_each(|node| cluster.wait_for_info(node, "state", "ok"));
+    cluster.wait_for_reply(new, "FT._LIST", "[+i]");
+    assert_eq!(cluster.call(1, "FLUSHALL"), "+OK");
+    assert_eq!([0, 1].map(|node| cluster.call(node, "FT._LIST")), ["[+i]", "[+i]"]);
 }
 
 #[test]
@@ -228,7 +244,9 @@ fn changes_wait_for_the_replicas_of_a_strong_shard_and_never_delay_its_reads() {
     cluster.nodes[3].signal(Signal::TERM);
     cluster.wait_for_info(1, "shard_state", "too-few-copies");
     let reply = call(client, CREATE);
-    assert!(reply.contains("not reached all nodes yet") && reply.contains("TRYAGAIN"), "{reply}");
+    assert!(reply.contains("not reached all nodes yet"), "{reply}");
+    let reply = call(client, "FT.SEARCH i *");
+    assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
     assert_replies(
         other,
         &[("FT._LIST", "[+j]"), ("DBSIZE", ":0"), ("FT.SEARCH j * LIMIT 0 0", "[:1]")],

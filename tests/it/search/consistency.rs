@@ -176,6 +176,10 @@ fn scan_waits_in_line_for_a_locked_key_while_other_indexes_advance() {
     holder.client.send_raw(b"CLIENT REPLY SKIP\r\nFT.ALTER i SCHEMA ADD x TAG\r\n").expect("sent");
     holder.send(Form::Eval, &["d:1"], "", "");
     holder.wait_until_running();
+    let mut progress = String::new();
+    wait_until("the scan stalls", || {
+        std::mem::replace(&mut progress, index_info(client, "percent_indexed")) == progress
+    });
     let size = info(client, "search", "search_used_memory_indexes");
     run(client, &["HSET o:1 g x"]);
     wait_until("the indexer runs", || info(client, "search", "search_used_memory_indexes") != size);

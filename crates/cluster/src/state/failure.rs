@@ -1,6 +1,8 @@
 //! Failure detection: collects failure reports, promotes PFAIL to FAIL by majority, and clears
 //! FAIL.
 
+use tsubame_base::CompactSort;
+
 use super::Cluster;
 use crate::NodeId;
 use crate::message::{Body, HeartbeatKind, NodeFlags};
@@ -83,7 +85,7 @@ impl Cluster {
             .filter(|node| node.is_voting() && !node.has_flag(failing))
             .map(|node| (node.id, node.link))
             .collect();
-        recipients.sort_unstable_by_key(|(id, _)| *id);
+        recipients.compact_sort_by_key(|(id, _)| *id);
         for link in recipients.into_iter().take(REPORT_RECIPIENTS).filter_map(|(_, link)| link) {
             self.send_heartbeat(link, HeartbeatKind::Pong);
         }

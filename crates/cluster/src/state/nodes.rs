@@ -1,6 +1,8 @@
 //! The node table: adding, deleting and renaming nodes, replication roles, shard IDs and the
 //! blacklist.
 
+use tsubame_base::CompactSort;
+
 use super::{Cluster, Output};
 use crate::NodeId;
 use crate::message::NodeFlags;
@@ -71,7 +73,7 @@ impl Cluster {
         let mut replicas = self.node(primary).replicas.clone();
         if !replicas.contains(&replica) {
             replicas.push(replica);
-            replicas.sort_by_key(|key| self.node(*key).id);
+            replicas.compact_sort_by_key(|key| self.node(*key).id);
         }
         let node = self.node_mut(primary);
         node.replicas = replicas;

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tsubame_base::CompactSort;
+
 use super::Cluster;
 use crate::message::NodeFlags;
 use crate::node::{Node, NodeKey};
@@ -155,7 +157,7 @@ impl Cluster {
         };
         let mut slots: Vec<OpenSlot> = self.transfers.migrating.iter().map(open(false)).collect();
         slots.extend(self.transfers.importing.iter().map(open(true)));
-        slots.sort_by_key(|open| open.slot);
+        slots.compact_sort_by_key(|open| open.slot);
         slots.dedup_by_key(|open| open.slot);
         slots
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use tsubame_base::CompactSort;
 use tsubame_hnsw::Metric;
 
 use super::{Candidate, Row};
@@ -104,7 +105,7 @@ impl Fuser {
             let mut keys = Vec::from_iter(
                 candidates.iter().zip(0..).filter_map(|(it, index)| Some((key(it)?, index))),
             );
-            keys.sort_by(|a: &(f64, usize), b| compare_numbers(a.0, b.0));
+            keys.compact_sort_by(|a: &(f64, usize), b| compare_numbers(a.0, b.0));
             keys.truncate(count);
             keys
         };
@@ -131,7 +132,9 @@ impl Fuser {
         for Candidate { row, score, .. } in &mut candidates {
             (2..4).for_each(|slot| row.set(slot, score.map(Value::Number)));
         }
-        candidates.sort_by(|a, b| compare_numbers(b.score.unwrap_or(0.0), a.score.unwrap_or(0.0)));
+        candidates.compact_sort_by(|a, b| {
+            compare_numbers(b.score.unwrap_or(0.0), a.score.unwrap_or(0.0))
+        });
         candidates
     }
 }

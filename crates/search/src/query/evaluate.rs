@@ -1,6 +1,7 @@
 //! Finds the documents of one segment that match a query, one set at a time.
 
 use smallvec::SmallVec;
+use tsubame_base::CompactSort;
 
 use super::pattern::Pattern;
 use super::{Kind, Node, Proximity, Query, Ranges, Scope, docs_in, proximity};
@@ -126,7 +127,7 @@ impl<'a> Evaluator<'a> {
         for (index, operand) in operands.iter().enumerate() {
             order.push((self.estimate(operand, cx)?, index));
         }
-        order.sort_unstable();
+        order.compact_sort();
         let (mut results, mut bytes) = (Vec::<(usize, Matched<'a>)>::new(), 0);
         for (_, index) in order {
             let within = results.last().map_or(within, |last| &last.1.docs);
@@ -139,7 +140,7 @@ impl<'a> Evaluator<'a> {
             results.push((index, result));
         }
         matched.docs = results.last().map_or(within, |last| &last.1.docs).clone();
-        results.sort_unstable_by_key(|result| result.0);
+        results.compact_sort_by_key(|result| result.0);
         matched.operands = results.into_iter().map(|result| result.1).collect();
         if proximity != Proximity::default() {
             matched.docs = proximity::filter(self.segment, matched, proximity, cx)?;

@@ -1,5 +1,7 @@
 //! The positions of the words that a query matches: phrases, slop, and the distance for scores.
 
+use tsubame_base::CompactSort;
+
 use super::evaluate::Matched;
 use super::{Kind, Node, Proximity, Scope};
 use crate::segment::{Bitmap, Doc, Occurrence, Segment, to_bitmap, to_list};
@@ -155,7 +157,9 @@ fn is_close_in_any_order(lists: &mut [&[Located]], proximity: Proximity) -> bool
             return false;
         }
         // Of two lists at the same position, the one that continues sooner moves on.
-        lists.sort_by_key(|list| (list[0].1, list.get(1).map_or(u32::MAX, |it| it.1.position)));
+        lists.compact_sort_by_key(|list| {
+            (list[0].1, list.get(1).map_or(u32::MAX, |it| it.1.position))
+        });
         let shared = lists.windows(2).position(|pair| pair[0][0].1 == pair[1][0].1);
         let (first, last) = (lists[0][0].1, lists[lists.len() - 1][0].1);
         if shared.is_none() && is_within(first, last, lists.len(), proximity) {

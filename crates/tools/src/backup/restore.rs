@@ -10,6 +10,7 @@ use serde_json::json;
 use tsubame_backup::Store;
 use tsubame_backup::catalog::{Catalog, Goal, Selection};
 use tsubame_backup::format::{BackupManifest, TimelineManifest, format_time};
+use tsubame_base::CompactSort;
 use tsubame_base::sys::unix_ms;
 use tsubame_cluster::SlotSet;
 
@@ -132,7 +133,7 @@ async fn stage_backup(
         warn_about_unusable_timelines(report, &catalog, &selection);
     }
     // The newest version of a function library is loaded last.
-    selection.sources.sort_by_key(|source| source.time_ms);
+    selection.sources.compact_sort_by_key(|source| source.time_ms);
     for (number, source) in selection.sources.iter().enumerate() {
         let (id, time) = (&source.timeline.id, format_time(source.time_ms));
         let slots = describe_slots(&source.slots);

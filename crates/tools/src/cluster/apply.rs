@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use tsubame_base::CompactSort;
 use tsubame_client::Value;
 use tsubame_cluster::SlotSet;
 
@@ -146,7 +147,7 @@ async fn join(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
 pub(super) async fn forget_failed(session: &Session, cluster: &Cluster) -> Result<()> {
     let members = cluster.members.iter();
     let mut failed: Vec<_> = members.filter(|it| it.is_leaving && !it.is_up()).collect();
-    failed.sort_by_key(|member| member.primary.is_none());
+    failed.compact_sort_by_key(|member| member.primary.is_none());
     for member in failed {
         forget(session, cluster, member).await?;
     }

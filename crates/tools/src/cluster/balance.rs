@@ -1,5 +1,6 @@
 //! Distributes weighted slots evenly, with few moves and few separate ranges.
 
+use tsubame_base::CompactSort;
 use tsubame_cluster::SlotSet;
 
 /// A slot is heavy if its weight is more than this multiple of the average of its share.
@@ -87,7 +88,7 @@ impl Balancer<'_> {
         let limit = HEAVY_FACTOR * self.loads[share] / f64::from(slots.len());
         let (mut heavy, light): (Vec<u16>, Vec<u16>) =
             slots.iter().partition(|slot| self.weight(*slot) > limit);
-        heavy.sort_by(|a, b| self.weight(*b).total_cmp(&self.weight(*a)));
+        heavy.compact_sort_by(|a, b| self.weight(*b).total_cmp(&self.weight(*a)));
         if light.iter().map(|slot| self.weight(*slot)).sum::<f64>() > self.tolerated {
             heavy.extend(light.iter().rev());
         }

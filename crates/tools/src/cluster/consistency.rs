@@ -2,6 +2,7 @@
 //! other subcommands.
 
 use serde_json::json;
+use tsubame_base::CompactSort;
 
 use super::plan::{Plan, has_slots, refuse};
 use super::shared_config;
@@ -160,7 +161,7 @@ pub(super) async fn move_voters(session: &Session, cluster: &Cluster) -> Result<
     }
     let count = if ids.len() >= 5 && voters.len() + others.len() >= 5 { 5 } else { VOTERS_MIN };
     while voters.len() < count {
-        others.sort_by_key(|other| {
+        others.compact_sort_by_key(|other| {
             let in_zone = voters.iter().filter(|voter| voter.zone == other.zone).count();
             (in_zone, voters.iter().filter(|voter| voter.ip == other.ip).count())
         });

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use tsubame_base::CompactSort;
+
 use super::consistency::{self, NodeState};
 use super::plan::has_slots;
 use super::shared_config;
@@ -354,7 +356,7 @@ impl Diagnosis<'_> {
                 clocks.push((time_ms - received_ms, time_ms - sent_ms, *member));
             }
         }
-        clocks.sort_by_key(|clock| clock.0);
+        clocks.compact_sort_by_key(|clock| clock.0);
         let Some(&(low, high, median)) = clocks.get(clocks.len() / 2) else { return Ok(()) };
         for (earliest, latest, member) in clocks {
             let offset_ms = (earliest - high).max(0) + (latest - low).min(0);

@@ -1,6 +1,7 @@
 //! `tsubame cluster status`.
 
 use serde_json::{Value, json};
+use tsubame_base::CompactSort;
 use tsubame_storage::stats::human_bytes;
 
 use super::problems::{self, Problem};
@@ -15,7 +16,7 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
     let (report, cluster) = (&session.report, Cluster::load(&session.connector, address).await?);
     let mut members: Vec<&Member> = cluster.members.iter().collect();
     let primary_of = |member: &Member| cluster.members.iter().find(|it| it.id == member.shard());
-    members.sort_by_key(|member| {
+    members.compact_sort_by_key(|member| {
         let first_slot = primary_of(member).and_then(|primary| primary.slots.iter().next());
         (first_slot.unwrap_or(u16::MAX), member.shard(), member.primary.is_some())
     });

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tokio::task::JoinSet;
+use tsubame_base::CompactSort;
 use tsubame_cluster::{NodeId, SLOTS, SlotSet};
 
 use super::{Connector, Error, Info, Node, Result, Session, wait_for};
@@ -209,7 +210,7 @@ impl View {
         let has_flag =
             |line: &str, flag| line.split(' ').nth(2).is_some_and(|it| it.contains(flag));
         let mut lines: Vec<&str> = text.lines().filter(|it| !has_flag(it, "handshake")).collect();
-        lines.sort_by_key(|line| !has_flag(line, "myself"));
+        lines.compact_sort_by_key(|line| !has_flag(line, "myself"));
         match lines.into_iter().map(Member::parse).collect::<Option<Vec<_>>>() {
             Some(members) if !members.is_empty() => Ok(Self { members }),
             _ => Err(Error::Other(format!("{}: invalid reply to CLUSTER NODES", node.address))),
@@ -234,7 +235,7 @@ impl Cluster {
         let tasks: JoinSet<_> = others.map(|member| member.connect(connector.clone())).collect();
         let mut members = tasks.join_all().await;
         members.push(seed);
-        members.sort_by(|a, b| (&a.ip, a.port, a.id).cmp(&(&b.ip, b.port, b.id)));
+        members.compact_sort_by(|a, b| (&a.ip, a.port, a.id).cmp(&(&b.ip, b.port, b.id)));
         Ok(Self { members })
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
+use tsubame_base::CompactSort;
 use tsubame_client::{FromReply, Value};
 use tsubame_search::{Definition, Words};
 
@@ -260,7 +261,7 @@ fn field_definition(field: Value) -> Option<Vec<Bytes>> {
         out.extend([algorithm].into_iter().chain(counted(options(&mut items, &VECTOR_OPTIONS))));
     }
     out.extend(options(&mut items, &["WEIGHT", "PHONETIC", "SEPARATOR"].map(|name| (name, name))));
-    flags.sort_unstable();
+    flags.compact_sort();
     out.extend(flags.into_iter().map(|flag| FIELD_FLAGS[flag].into()));
     Some(out)
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::io::{ReadHalf, WriteHalf};
+use tsubame_base::CompactSort;
 use tsubame_client::Slot;
 use tsubame_cluster::SlotSet;
 use tsubame_storage::oplog::write_command;
@@ -267,7 +268,7 @@ impl PayloadClient {
         if dumps.len() != keys.len() {
             return Err(TransferError::NoOwner);
         }
-        dumps.sort_unstable_by_key(|(index, _)| *index);
+        dumps.compact_sort_by_key(|(index, _)| *index);
         Ok(dumps.into_iter().map(|(_, dump)| dump).collect())
     }
 

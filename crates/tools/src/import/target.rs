@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
+use tsubame_base::CompactSort;
 use tsubame_base::sys::unix_ms;
 use tsubame_client::{Client, Value};
 use tsubame_storage::aof::commands::{RecordWriter, References};
@@ -103,7 +104,7 @@ impl Target {
         }
         // SCAN can return a key twice, and two series of commands for it must not interleave.
         if present.iter().any(|(_, dump)| !matches!(dump.form, Form::Small(_))) {
-            present.sort_by_key(|(name, _)| *name);
+            present.compact_sort_by_key(|(name, _)| *name);
             present.dedup_by_key(|(name, _)| *name);
         }
         if compares_first {

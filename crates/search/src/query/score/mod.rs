@@ -10,6 +10,7 @@ use std::mem::replace;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use tsubame_base::CompactSort;
 
 use super::evaluate::Matched;
 use super::pattern::Pattern;
@@ -204,7 +205,7 @@ impl<'a> Scoring<'a> {
             let rarity = if is_intersection { self.rarity(operand.node, cx)? } else { 0 };
             operands.push((rarity, operand));
         }
-        operands.sort_by_key(|it| it.0);
+        operands.compact_sort_by_key(|it| it.0);
         proximity::distances(segment, &Vec::from_iter(operands.iter().map(|it| it.1)), docs, cx)
     }
 

@@ -1,6 +1,7 @@
 //! Decides how to recover, without I/O. Nodes are identified by their index in the cluster.
 
 use serde_json::json;
+use tsubame_base::CompactSort;
 use tsubame_cluster::SlotSet;
 
 use super::history::History;
@@ -45,7 +46,7 @@ pub(super) fn plan(members: &mut [Member], survey: &Survey) -> Result<Recovery> 
     }
     let (mut lost, mut has_orphans) = (unassigned_slots(members), false);
     let mut nodes: Vec<usize> = (0..members.len()).collect();
-    nodes.sort_by_key(|at| &survey.shards[*at]);
+    nodes.compact_sort_by_key(|at| &survey.shards[*at]);
     for shard in nodes.chunk_by(|a, b| survey.shards[*a] == survey.shards[*b]) {
         let (up, down): (Vec<usize>, Vec<usize>) =
             shard.iter().partition(|at| members[**at].is_up());

@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 
+use tsubame_base::CompactSort;
 use tsubame_cluster::SlotSet;
 
 use crate::cluster::balance;
@@ -43,7 +44,9 @@ impl Target {
         let mut owners = select(members, has_slots);
         owners.retain(|at| listed(*at) > 0);
         // A shard that an interrupted run has begun to empty has the fewest slots.
-        owners.sort_by_key(|&at| Reverse((listed(at), self.lists(at), members[at].slots.len())));
+        owners.compact_sort_by_key(|&at| {
+            Reverse((listed(at), self.lists(at), members[at].slots.len()))
+        });
         owners.truncate(self.shards());
         owners
     }
@@ -55,7 +58,7 @@ impl Target {
         let used: Vec<_> = used.map(|at| members[at].id).collect();
         let mut idle = self.nodes.clone();
         idle.retain(|at| !used.contains(&members[*at].shard()));
-        idle.sort_by_key(|at| members[*at].primary.is_none());
+        idle.compact_sort_by_key(|at| members[*at].primary.is_none());
         idle
     }
 
@@ -64,7 +67,7 @@ impl Target {
     fn surplus_replicas(&self, members: &[Member], primaries: &[usize]) -> Vec<usize> {
         let surplus = |primary: &usize| {
             let mut replicas = self.listed_replicas(members, *primary);
-            replicas.sort_by_key(|at| !members[*at].is_replicating());
+            replicas.compact_sort_by_key(|at| !members[*at].is_replicating());
             replicas.into_iter().skip(self.replicas)
         };
         primaries.iter().flat_map(surplus).collect()
