@@ -192,10 +192,13 @@ fn flush_of_every_primary_deletes_definitions_that_have_returned_meanwhile() {
 fn flushes_do_not_add_up_across_a_change_of_the_primaries() {
     let mut cluster = form(2, 2, "");
     let new = cluster.add_node();
+    (0..=new).for_each(|node| cluster.wait_for_info(node, "known_nodes", "3"));
+    cluster.wait_for_info(new, "state", "ok");
     run(&mut cluster.nodes[0].client(), &[CREATE, "FLUSHALL"]);
-    let line = format!("CLUSTER SETSLOT 0 NODE {}", cluster.id(new));
-    [new, 0, 1].into_iter().for_each(|node| cluster.wait_for_reply(node, &line, "+OK"));
-    (0..3).for_each(|node| cluster.wait_for_info(node, "state", "ok"));
+    let (slot, id) = (key_slot(b"b"), cluster.id(new));
+    cluster.wait_for_reply(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"), "+OK");
+    let moved = format!("-MOVED {slot} 127.0.0.1:{}", cluster.nodes[new].port);
+    (0..new).for_each(|node| cluster.wait_for_reply(node, "GET b", &moved));
     cluster.wait_for_reply(new, "FT._LIST", "[+i]");
     assert_eq!(cluster.call(1, "FLUSHALL"), "+OK");
     assert_eq!([0, 1].map(|node| cluster.call(node, "FT._LIST")), ["[+i]", "[+i]"]);
