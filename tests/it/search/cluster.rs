@@ -196,7 +196,11 @@ fn flushes_do_not_add_up_across_a_change_of_the_primaries() {
     cluster.wait_for_info(new, "state", "ok");
     run(&mut cluster.nodes[0].client(), &[CREATE, "FLUSHALL"]);
     let (slot, id) = (key_slot(b"b"), cluster.id(new));
-    cluster.wait_for_reply(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"), "+OK");
+    cluster.wait_for_reply(
+        0,
+        &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"),
+        "+OK",
+    );
     let moved = format!("-MOVED {slot} 127.0.0.1:{}", cluster.nodes[new].port);
     (0..new).for_each(|node| cluster.wait_for_reply(node, "GET b", &moved));
     cluster.wait_for_reply(new, "FT._LIST", "[+i]");
