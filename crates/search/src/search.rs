@@ -5,7 +5,6 @@ use std::cmp::Ordering;
 use std::slice::from_ref;
 
 use serde::{Deserialize, Serialize};
-use tsubame_base::CompactSort;
 
 use crate::error::{invalid, shown};
 use crate::excerpt::Excerpter;
@@ -124,12 +123,12 @@ impl Plan for Search<'_> {
             page.hits.extend(hits);
         }
         if let Some((count, _)) = self.query.nearest() {
-            page.hits.compact_sort_by(|a, b| compare_numbers(a.distance, b.distance));
+            page.hits.sort_by(|a, b| compare_numbers(a.distance, b.distance));
             page.hits.truncate(count);
             page.total = page.total.min(count as u64);
             page.best_score = page.hits.iter().map(|hit| hit.score).fold(0.0, f64::max);
         }
-        page.hits.compact_sort_by(|a, b| match (self.sort_by, &a.sort_key, &b.sort_key) {
+        page.hits.sort_by(|a, b| match (self.sort_by, &a.sort_key, &b.sort_key) {
             (None, ..) => compare_numbers(b.score, a.score),
             (_, a, b) if a.is_null() || b.is_null() => a.is_null().cmp(&b.is_null()),
             (Some(order), a, b) => reverse_if(order.is_descending, a.compare(b)),
@@ -338,7 +337,7 @@ impl<'a> HitReader<'a> {
         // Redis returns the field that it has read for sorting first.
         let sorted = search.sort_by.and_then(|it| definition.field(it.property));
         if let Some((_, field)) = sorted.filter(|it| !it.1.is_sortable) {
-            loaders.compact_sort_by_key(|it| *it.0 != *field.name);
+            loaders.sort_by_key(|it| *it.0 != *field.name);
         }
         let payload = definition.payload_field.as_ref().filter(|_| search.needs_payloads);
         let payload = payload.map(|identifier| Loader::raw(definition, identifier));
@@ -475,7 +474,7 @@ impl<T, F: Fn(&T, &T) -> Ordering> TopK<T, F> {
 
     /// Returns the items in ascending order.
     pub(crate) fn finish(mut self) -> Vec<T> {
-        self.items.compact_sort_by(&self.compare);
+        self.items.sort_unstable_by(&self.compare);
         self.items.truncate(self.count);
         self.items
     }

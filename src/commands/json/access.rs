@@ -1,7 +1,6 @@
 //! What the JSON commands share: the work budget, access to keys, arguments and errors.
 
 use smallvec::SmallVec;
-use tsubame_base::CompactSort;
 use tsubame_base::protocol::Args;
 use tsubame_json::{
     BYTES_MAX, Budget, Document, Editor, Error, FloatType, INPUT_DEPTH_MAX, Kind, Location, Number,
@@ -116,7 +115,7 @@ pub(super) fn update_each<T>(
     let kinds = matches.values().map(Value::kind).enumerate();
     let mut order: SmallVec<[usize; 2]> = kinds.filter(|it| it.1 == kind).map(|it| it.0).collect();
     // A change can move the values inside its own, so those are changed first.
-    order.compact_sort_by(|a, b| locations[*b].cmp(&locations[*a]));
+    order.sort_by(|a, b| locations[*b].cmp(&locations[*a]));
     // Redis changes the outer array first, which moves its elements unless it only appends.
     budget.differs_from_redis |= order.windows(2).any(|pair| {
         let (inner, outer) = (&locations[pair[0]], &locations[pair[1]]);

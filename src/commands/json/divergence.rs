@@ -6,7 +6,6 @@
 use std::iter::successors;
 use std::sync::atomic::Ordering;
 
-use tsubame_base::CompactSort;
 use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Error, Kind, Location, Name, Number, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -87,7 +86,7 @@ pub(super) fn deletion_skips_a_match(
                 open.push((entry.value, depth + 1, group));
             }
         }
-        children.compact_sort();
+        children.sort_unstable();
         if children.windows(2).any(|pair| pair[0].1 && pair[1].0.starts_with(&pair[0].0)) {
             return Ok(true);
         }

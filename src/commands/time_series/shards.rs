@@ -1,7 +1,6 @@
 //! Label queries in a cluster. Each primary answers for the slots that it serves, and names them.
 //! A result is valid only if the answers cover every slot exactly once.
 
-use tsubame_base::CompactSort;
 use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_timeseries::Row;
 
@@ -42,7 +41,7 @@ impl Part {
             let text = "TRYAGAIN A label query needs all slots, but some are moving or not served";
             return Err(CommandError::Raw(text.to_owned()));
         }
-        self.rows.compact_sort_by(|a, b| a.key.cmp(&b.key));
+        self.rows.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(self.rows)
     }
 }

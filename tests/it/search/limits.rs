@@ -207,7 +207,7 @@ fn building_and_the_old_views_of_cursors_cause_no_eviction() {
     assert!(call(client, &reads[5]).starts_with("[["));
 }
 
-/// Each write fills the queue, and so waits for a pass of the indexer. The scan needs about six.
+/// Each write fills the queue, and so waits for a pass of the indexer. The scan needs about nine.
 #[test]
 fn writer_that_keeps_the_queue_full_does_not_starve_a_scan() {
     let server = start(&["--threads", "1", "--maxmemory", "16mb"]);

@@ -13,7 +13,6 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
-use tsubame_base::CompactSort;
 
 use self::group::Grouping;
 use self::hybrid::Fuser;
@@ -237,7 +236,7 @@ impl Aggregation {
         if let Some(fuser) = &self.fuser {
             candidates = fuser.fuse(&self.queries, candidates);
         } else if let Some((count, _)) = self.queries[0].nearest() {
-            candidates.compact_sort_by(|a, b| {
+            candidates.sort_by(|a, b| {
                 compare_numbers(a.distance.unwrap_or(0.0), b.distance.unwrap_or(0.0))
             });
             candidates.truncate(count);
@@ -524,7 +523,7 @@ fn load(
 
 /// Keeps the first `max` rows. Missing values come last, and ties keep their order.
 fn sort(rows: &mut Vec<Row>, keys: &[(usize, bool)], max: usize, cx: &mut Context<'_>) {
-    rows.compact_sort_by(|a, b| {
+    rows.sort_by(|a, b| {
         let mut orders = keys.iter().map(|(slot, is_descending)| {
             match [a, b].map(|row| row.values.get(*slot).and_then(Option::as_ref)) {
                 [Some(a), Some(b)] => reverse_if(*is_descending, a.compare(b)),
