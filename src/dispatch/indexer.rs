@@ -8,13 +8,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tsubame_base::sys::TemporaryMemory;
+use tsubame_cluster::SlotSet;
 use tsubame_storage::keyspace::Keyspace;
 
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, on_worker};
 use super::transaction::offload::{Pool, spawn_on_pool};
 use crate::server::command::Stop;
-use crate::server::search::{Catalog, Index, query_bytes_max};
+use crate::server::search::{Catalog, Index, MERGE_COMMAND, query_bytes_max};
 use crate::server::{RejectReason, Server};
 use crate::session::Message;
 
@@ -52,11 +53,25 @@ pub fn replace_indexes(server: &Arc<Server>, catalog: Catalog) {
 /// can no longer be rolled back.
 pub fn apply_index_reset(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
     if let Some(reset) = ks.effects.documents.reset.take() {
-        let is_loading = server.status.is_rejecting(RejectReason::Loading);
-        let map = server.sharding().filter(|_| !is_loading).map(|it| it.map());
-        server.search.reset(ks.store, reset, map.as_ref().map(|it| &***it));
+        server.search.reset(ks.store, reset, &flushed_slots(server));
         wake_indexer(server);
     }
+}
+
+/// Logs what a flush of database 0 means for the indexes of the cluster, in the same transaction as
+/// the running command. Replicas and the AOF do not know which slots it has flushed.
+pub fn propagate_index_flush(server: &Server, ks: &mut Keyspace<'_>) {
+    let entries = server.search.catalog().flush_entries(&flushed_slots(server));
+    let log = &mut ks.effects.log;
+    if !entries.is_empty() && log.is_enabled && !log.is_muted {
+        log.push_with(ks.db, |command| command.arg(MERGE_COMMAND).arg(entries.encode()));
+    }
+}
+
+/// Returns the slots that a flush counts for, which are none outside a cluster or during a replay.
+fn flushed_slots(server: &Server) -> SlotSet {
+    let cluster = server.sharding().filter(|_| !server.status.is_rejecting(RejectReason::Loading));
+    cluster.map(|it| it.map().owned_slots()).unwrap_or_default()
 }
 
 /// Wakes the thread. Starts it if there is an index, or tries again at the next call.

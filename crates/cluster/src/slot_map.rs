@@ -265,13 +265,9 @@ impl SlotMap {
         self.importing.keys().copied().filter(|_| self.ok && self.is_primary()).collect()
     }
 
-    /// Returns the IDs of the nodes that own slots, sorted.
-    pub fn owner_ids(&self) -> Vec<NodeId> {
-        let owners = self.owners.chunk_by(u16::eq).map(|run| usize::from(run[0]));
-        let mut ids = Vec::from_iter(owners.filter_map(|it| Some(self.nodes.get(it)?.id)));
-        ids.compact_sort();
-        ids.dedup();
-        ids
+    /// Returns the slots that this node owns, in any state of the cluster.
+    pub fn owned_slots(&self) -> SlotSet {
+        (0..SLOTS).filter(|slot| self.owners[usize::from(*slot)] == self.myself).collect()
     }
 
     /// Returns the IP address and the client port of each other node that owns slots or is in `also`.

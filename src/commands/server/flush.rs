@@ -2,10 +2,12 @@
 
 use smallvec::smallvec;
 use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::SEARCH_DB;
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
 };
+use crate::dispatch::propagate_index_flush;
 use crate::persistence::save::save_after_flush;
 
 static DBSIZE: CommandSpec = CommandSpec {
@@ -106,6 +108,9 @@ fn is_async(cx: &Cx<'_>, args: &Args<'_>) -> Result<bool, CommandError> {
 fn flushdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let is_async = is_async(cx, args)?;
     cx.server.slot_migrations.record_flush();
+    if cx.client.db == SEARCH_DB {
+        propagate_index_flush(cx.server, &mut cx.ks);
+    }
     cx.ks.flush(cx.client.db, is_async);
     cx.reply.ok();
     Ok(())
@@ -114,6 +119,7 @@ fn flushdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn flushall(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let is_async = is_async(cx, args)?;
     cx.server.slot_migrations.record_flush();
+    propagate_index_flush(cx.server, &mut cx.ks);
     cx.ks.flush_all(is_async);
     save_after_flush(cx.server);
     cx.reply.ok();

@@ -8,6 +8,7 @@ use tsubame_search::{Definition, Dictionary, Name, Words, wire};
 use tsubame_storage::oplog::write_command;
 
 use super::entries::History;
+use super::flushes::Flushes;
 use super::{Entries, Index, MERGE_COMMAND};
 
 const INDEXES_MAX: usize = 10_000;
@@ -56,6 +57,7 @@ pub struct Catalog {
     dictionary_bytes: usize,
     /// In a cluster, the versions of each [entry](super::Entries), including the deleted ones.
     pub(super) versions: BTreeMap<Name, History>,
+    pub(super) flushes: Flushes,
 }
 
 impl Catalog {
@@ -190,7 +192,7 @@ impl Catalog {
         statements.extend(aliases.map(|(alias, name)| alias_statement(alias, name)));
         statements
             .extend(self.dictionaries.iter().map(|(name, it)| dictionary_statement(name, it)));
-        if !self.versions.is_empty() {
+        if self.has_versions() {
             statements.push(statement(&[MERGE_COMMAND.as_bytes(), &self.entries().encode()]));
         }
         statements

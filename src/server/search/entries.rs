@@ -3,17 +3,18 @@
 //! Of two entries for a name, the greater one wins, so all nodes converge in whatever order they
 //! merge. A deleted name keeps its version.
 //!
-//! A flush removes the entries of one node only. It leaves a *flush record* with the versions that
-//! it had. A version is deleted once every owner of slots has such a record of it.
+//! A flush removes the entries of one node only, and adds its slots to their [`Flushes`]. An entry is
+//! deleted once those cover every slot.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 
 use tsubame_base::CompactSort;
-use tsubame_cluster::slot_map::SlotMap;
+use tsubame_cluster::SlotSet;
 use tsubame_search::{Name, wire};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::{alias_statement, dictionary_statement, with_words};
+use super::flushes::{ALL_SLOTS, Flushes};
 use super::{Catalog, CatalogError};
 
 /// The command that applies entries, on other primaries, on replicas and from an AOF.
@@ -23,9 +24,8 @@ pub const MERGE_COMMAND: &str = "FT._MERGE";
 const INDEX: u8 = b'i';
 const DICTIONARY: u8 = b'd';
 
-/// The key of a flush record continues with the ID of its node. Its history has a time with a digest
-/// of the owners of slots, followed by the flushed versions.
-const FLUSH: u8 = b'f';
+/// Older files have entries of this kind, which are ignored.
+const OBSOLETE: u8 = b'f';
 
 /// Only the latest deletions are remembered.
 const DELETED_MAX: usize = 10_000;
@@ -34,7 +34,10 @@ const DELETED_MAX: usize = 10_000;
 const HISTORY_MAX: usize = 32;
 
 /// A time in Unix milliseconds, and the random ID of a change.
-type Version = (u64, u64);
+pub(super) type Version = (u64, u64);
+
+/// Stands for the version of a definition from the files of a standalone server, which has none.
+const UNVERSIONED: Version = (0, 0);
 
 /// The version of an entry, followed by those that it derives from.
 pub(super) type History = Vec<Version>;
@@ -43,39 +46,53 @@ pub(super) type History = Vec<Version>;
 type Entry = (History, Vec<Name>);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Entries(BTreeMap<Name, Entry>);
+pub struct Entries {
+    by_key: BTreeMap<Name, Entry>,
+    flushes: Flushes,
+}
 
 impl Entries {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_key.is_empty() && self.flushes.0.is_empty()
     }
 
     /// Returns `true` if there is an index or an alias with this name.
     pub fn has_index(&self, name: &[u8]) -> bool {
-        self.0.get(&key(INDEX, name)).is_some_and(|entry| !entry.1.is_empty())
+        self.by_key.get(&key(INDEX, name)).is_some_and(|entry| !entry.1.is_empty())
     }
 
     /// Removes and returns the entries whose latest change has one of these IDs.
     pub fn extract(&mut self, ids: &[u64]) -> Self {
         let has_id = |it: &(Name, Entry)| it.1.0.first().is_some_and(|last| ids.contains(&last.1));
         let found;
-        (found, self.0) = std::mem::take(&mut self.0).into_iter().partition(has_id);
-        Self(found)
+        (found, self.by_key) = std::mem::take(&mut self.by_key).into_iter().partition(has_id);
+        Self::without_flushes(found)
     }
 
+    /// The flushes follow the entries, unless there are none.
     pub fn encode(&self) -> Vec<u8> {
-        wire::encode(&self.0)
+        match self.flushes.0.is_empty() {
+            true => wire::encode(&self.by_key),
+            false => wire::encode(&(&self.by_key, &self.flushes)),
+        }
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        Ok(Self(wire::decode(bytes)?))
+        let (mut by_key, flushes): (BTreeMap<Name, Entry>, _) = wire::decode(bytes)
+            .or_else(|_| wire::decode(bytes).map(|by_key| (by_key, Flushes::default())))?;
+        by_key.retain(|key, _| key.first() != Some(&OBSOLETE));
+        Ok(Self { by_key, flushes })
+    }
+
+    fn without_flushes(by_key: BTreeMap<Name, Entry>) -> Self {
+        Self { by_key, flushes: Flushes::default() }
     }
 }
 
 impl Catalog {
     /// Returns `true` unless one of `changes` has lost to a change that did not know of it.
     pub fn includes(&self, changes: &Entries) -> bool {
-        changes.0.iter().all(|(key, (history, _))| {
+        changes.by_key.iter().all(|(key, (history, _))| {
             self.versions.get(key).is_some_and(|own| own.contains(&history[0]))
         })
     }
@@ -95,44 +112,52 @@ impl Catalog {
         for (name, dictionary) in &self.dictionaries {
             add(DICTIONARY, name, vec![dictionary_statement(name, dictionary)]);
         }
-        Entries(entries)
+        Entries { by_key: entries, flushes: self.flushes.clone() }
     }
 
     /// Returns `true` if there is anything to tell other nodes, even if only deletions.
     pub fn has_entries(&self) -> bool {
-        !self.is_empty() || !self.versions.is_empty()
+        !self.is_empty() || self.has_versions()
+    }
+
+    /// Returns `true` if [`Catalog::entries`] has more than the definitions.
+    pub(super) fn has_versions(&self) -> bool {
+        !self.versions.is_empty() || !self.flushes.0.is_empty()
     }
 
     /// Returns a value that is the same on nodes with the same entries.
     pub fn digest(&self) -> u64 {
-        let indexes = self.indexes.keys().chain(self.aliases.keys()).map(|name| (INDEX, name));
-        let mut names = indexes.chain(self.dictionaries.keys().map(|name| (DICTIONARY, name)));
         // Definitions from the files of a standalone server have no versions.
-        xxh3_64(&match names.all(|(kind, name)| self.versions.contains_key(&key(kind, name))) {
-            true => wire::encode(&self.versions),
+        xxh3_64(&match self.defined_keys().all(|key| self.versions.contains_key(&key)) {
+            true if self.flushes.0.is_empty() => wire::encode(&self.versions),
+            true => wire::encode(&(&self.versions, &self.flushes)),
             false => self.entries().encode(),
         })
     }
 
     /// Gives a new version to each entry that differs from `before`, and returns those.
     pub fn record_changes(&mut self, before: &Entries, now_ms: u64, id: u64) -> Entries {
-        let mut changes = self.entries().0;
-        before.0.keys().for_each(|key| _ = changes.entry(key.clone()).or_default());
-        changes.retain(|key, entry| before.0.get(key).map_or(&[][..], |it| &it.1) != entry.1);
+        let (before, mut changes) = (&before.by_key, self.entries().by_key);
+        before.keys().for_each(|key| _ = changes.entry(key.clone()).or_default());
+        changes.retain(|key, entry| before.get(key).map_or(&[][..], |it| &it.1) != entry.1);
         for (key, (history, _)) in &mut changes {
             let time = history.first().map_or(0, |last| last.0.saturating_add(1)).max(now_ms);
             history.insert(0, (time, id));
             history.truncate(HISTORY_MAX);
             self.versions.insert(key.clone(), history.clone());
         }
-        self.forget_old_deletions();
-        Entries(changes)
+        self.forget_old_records();
+        Entries::without_flushes(changes)
     }
 
-    /// Returns those of `entries` that are greater than the own ones.
+    /// Returns those of `entries` that are greater than the own ones, and the flushes that they add.
     pub fn newer(&self, mut entries: Entries) -> Entries {
-        let own = self.entries().0;
-        entries.0.retain(|key, entry| own.get(key).is_none_or(|own| *own < *entry));
+        let own = self.entries().by_key;
+        entries.by_key.retain(|key, entry| own.get(key).is_none_or(|own| *own < *entry));
+        entries.flushes.0.retain(|key, record| {
+            let merged = self.flushes.merged(key, record).filter(|it| self.version(key) <= it.0);
+            merged.map(|merged| *record = merged).is_some()
+        });
         entries
     }
 
@@ -145,11 +170,10 @@ impl Catalog {
     /// Fails without a change to any index if an entry is malformed.
     pub fn merge(&mut self, entries: Entries, skips_scan: bool) -> Result<Entries, CatalogError> {
         let (mut newer, mut extensions) = (self.newer(entries), Vec::new());
-        for (key, (history, statements)) in &newer.0 {
+        for (key, (history, statements)) in &newer.by_key {
             match key.split_first() {
                 Some((&INDEX, name)) => extensions.extend(self.replace_index(name, statements)?),
                 Some((&DICTIONARY, name)) => self.replace_dictionary(name, statements)?,
-                Some((&FLUSH, _)) if statements.is_empty() => {}
                 _ => return Err(CatalogError::Malformed),
             }
             self.versions.insert(key.clone(), history.clone());
@@ -164,61 +188,60 @@ impl Catalog {
                 _ => self.define(words),
             })?;
         }
-        let deletions = self.flushed_everywhere();
+        self.flushes.0.extend(newer.flushes.0.clone());
+        let deletions = self.implied_deletions();
         if !deletions.is_empty() {
-            newer.0.extend(self.merge(deletions, false)?.0);
+            newer.by_key.extend(self.merge(deletions, false)?.by_key);
         }
-        self.forget_old_deletions();
+        self.forget_old_records();
         Ok(newer)
     }
 
-    /// Returns the catalog after `FLUSHALL`. A flush deletes nothing on the other nodes, so the
-    /// names get no new versions, and return unless those nodes are flushed too. With a `map`, an owner
-    /// of slots leaves a flush record.
-    pub(super) fn flushed(&self, map: Option<&SlotMap>) -> Self {
+    /// Returns what the other nodes must learn of a flush of `slots`. Any flush ends a `TEMPORARY`
+    /// index, which would otherwise delete the keys that are written later.
+    pub fn flush_entries(&self, slots: &SlotSet) -> Entries {
+        let ranges = slots.ranges();
+        let record = |key: Name| {
+            let index = key.strip_prefix(&[INDEX]).and_then(|name| self.indexes.get(name));
+            let is_temporary = index.is_some_and(|it| it.definition().idle_max.is_some());
+            let slots = if is_temporary { vec![ALL_SLOTS] } else { ranges.clone() };
+            let version = self.version(&key);
+            (key, (version, slots))
+        };
+        let records = self.defined_keys().filter(|_| !ranges.is_empty()).map(record);
+        Entries { flushes: Flushes(records.collect()), ..Entries::default() }
+    }
+
+    /// Returns the catalog after a flush of `slots`. The names get no new versions, and return from
+    /// the other nodes until every slot has been flushed.
+    pub(super) fn flushed(&self, slots: &SlotSet) -> Self {
+        let mut own = self.clone();
+        // Only a definition can fail to apply.
+        _ = own.merge(self.flush_entries(slots), false);
         let mut flushed = Self::default();
-        flushed.versions.extend(self.deletions().map(|(it, key)| (key.clone(), it.clone())));
-        let versions = Vec::from_iter(self.defined().filter_map(|it| it.0.first().copied()));
-        if let Some((map, newest)) = map.zip(versions.iter().max())
-            && let owners = map.owner_ids()
-            && owners.contains(map.my_id())
-        {
-            let history = flushed.versions.entry(key(FLUSH, map.my_id().as_bytes())).or_default();
-            let time = history.first().map_or(0, |last| last.0.saturating_add(1)).max(newest.0);
-            let owners = set_digest(owners.iter().map(|id| &id.as_bytes()[..]));
-            *history = [(time, owners)].into_iter().chain(versions).collect();
-        }
+        flushed.versions.extend(own.deletions().map(|(it, key)| (key.clone(), it.clone())));
+        flushed.flushes = own.flushes;
         flushed
     }
 
-    /// Returns deletions for the entries that all owners of slots have flushed, and for their aliases.
-    /// They are the same on every node.
-    fn flushed_everywhere(&self) -> Entries {
-        // The nodes that have flushed a version, by that version and the owners at the time.
-        let mut nodes = BTreeMap::<(Version, u64), Vec<&[u8]>>::new();
-        for (key, history) in &self.versions {
-            if let ([FLUSH, node @ ..], [(_, owners), versions @ ..]) = (&**key, &history[..]) {
-                versions.iter().for_each(|it| nodes.entry((*it, *owners)).or_default().push(node));
-            }
-        }
-        nodes.retain(|(_, owners), nodes| set_digest(nodes.iter().copied()) == *owners);
-        let flushed = HashSet::<Version>::from_iter(nodes.keys().map(|it| it.0));
-        let is_flushed = |key: &[u8]| {
-            self.versions.get(key).and_then(|it| it.first()).is_some_and(|it| flushed.contains(it))
+    /// Returns deletions for the entries whose flushes are complete, and for the aliases of deleted
+    /// indexes. They have the same version on every node.
+    fn implied_deletions(&self) -> Entries {
+        let flushed = self.flushes.complete().filter(|(key, it)| self.version(key) <= *it);
+        let orphans = self.aliases.iter().filter(|(_, target)| {
+            let target = key(INDEX, target);
+            self.versions.contains_key(&target) && !self.is_defined(&target)
+        });
+        let orphans = orphans.map(|(alias, _)| key(INDEX, alias)).map(|it| (self.version(&it), it));
+        let deletion = |((time, id), key): (Version, Name)| {
+            let older = self.versions.get(&key).into_iter().flatten().filter(|it| it.0 < time);
+            let history =
+                [(time.checked_add(1)?, id), (time, id)].into_iter().chain(older.copied());
+            let history = history.take(HISTORY_MAX).collect();
+            Some((key, (history, Vec::new())))
         };
-        let loses_index = |entry: &[u8]| {
-            let target = entry.strip_prefix(&[INDEX]).and_then(|name| self.aliases.get(name));
-            target.is_some_and(|name| {
-                self.indexes.contains_key(name) && is_flushed(&key(INDEX, name))
-            })
-        };
-        let deletion = |(history, key): (&History, &Name)| {
-            let next = history.first().and_then(|(time, id)| Some((time.checked_add(1)?, *id)))?;
-            let history = [next].into_iter().chain(history.iter().copied()).take(HISTORY_MAX);
-            Some((key.clone(), (history.collect(), Vec::new())))
-        };
-        let deleted = self.defined().filter(|it| is_flushed(it.1) || loses_index(it.1));
-        Entries(deleted.filter_map(deletion).collect())
+        let deleted = flushed.map(|(key, version)| (version, key.clone())).chain(orphans);
+        Entries::without_flushes(deleted.filter_map(deletion).collect())
     }
 
     /// Returns the statements that are still to be applied, because the index stays.
@@ -273,11 +296,15 @@ impl Catalog {
         }
     }
 
-    fn defined(&self) -> impl Iterator<Item = (&History, &Name)> {
-        self.versions.iter().filter(|it| self.is_defined(it.0)).map(|(key, history)| (history, key))
+    fn version(&self, key: &[u8]) -> Version {
+        self.versions.get(key).and_then(|it| it.first()).copied().unwrap_or(UNVERSIONED)
     }
 
-    /// Includes the flush records.
+    fn defined_keys(&self) -> impl Iterator<Item = Name> {
+        let indexes = self.indexes.keys().chain(self.aliases.keys()).map(|name| key(INDEX, name));
+        indexes.chain(self.dictionaries.keys().map(|name| key(DICTIONARY, name)))
+    }
+
     fn deletions(&self) -> impl Iterator<Item = (&History, &Name)> {
         self.versions
             .iter()
@@ -285,19 +312,17 @@ impl Catalog {
             .map(|(key, history)| (history, key))
     }
 
-    fn forget_old_deletions(&mut self) {
+    fn forget_old_records(&mut self) {
         let mut deletions =
             Vec::from_iter(self.deletions().map(|it| (it.0.first().copied(), it.1.clone())));
         deletions.compact_sort();
         deletions.iter().rev().skip(DELETED_MAX).for_each(|it| _ = self.versions.remove(&it.1));
+        let mut flushes = std::mem::take(&mut self.flushes);
+        flushes.prune(|key, version| self.version(key) > version);
+        self.flushes = flushes;
     }
 }
 
 fn key(kind: u8, name: &[u8]) -> Name {
     [&[kind], name].concat().into()
-}
-
-/// The order of the items does not matter.
-fn set_digest<'a>(items: impl Iterator<Item = &'a [u8]>) -> u64 {
-    items.map(xxh3_64).fold(0, u64::wrapping_add)
 }

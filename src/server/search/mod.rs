@@ -4,6 +4,7 @@
 mod catalog;
 mod cursor;
 mod entries;
+mod flushes;
 mod garbage;
 mod index;
 mod queue;
@@ -17,7 +18,7 @@ use std::thread::Thread;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use tsubame_cluster::slot_map::SlotMap;
+use tsubame_cluster::SlotSet;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
 
@@ -142,13 +143,13 @@ impl SearchIndexes {
             .any(|index| index.queued_bytes() >= self.queue_bytes_max() && covers(index))
     }
 
-    /// Drops or rebuilds the indexes after a flush or a swap of their database. `map` is that of a
-    /// cluster, unless the node is loading. See [`SearchIndexes::replace`] for the duties of the caller.
-    pub fn reset(&self, store: &Store, reset: DatabaseReset, map: Option<&SlotMap>) {
+    /// Drops or rebuilds the indexes after a flush or a swap of their database. `slots` are those
+    /// that a flush counts for in a cluster. See [`SearchIndexes::replace`] for the duties of the caller.
+    pub fn reset(&self, store: &Store, reset: DatabaseReset, slots: &SlotSet) {
         self.announced.lock().clear();
         self.synced_map_version.store(0, Ordering::Relaxed);
         let catalog = match reset {
-            DatabaseReset::Flushed => self.catalog().flushed(map),
+            DatabaseReset::Flushed => self.catalog().flushed(slots),
             DatabaseReset::Swapped => self.catalog().emptied(),
         };
         self.replace(store, catalog);

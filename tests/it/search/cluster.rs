@@ -188,24 +188,73 @@ fn flush_of_every_primary_deletes_definitions_that_have_returned_meanwhile() {
     run(&mut cluster.nodes[0].client(), &[CREATE, "FT.ALIASADD later i"]);
 }
 
+/// Moves the slot of the key `b`, which node 0 has at first, and waits until all nodes know.
+fn move_slot(cluster: &Cluster, from: usize, to: usize) {
+    let (slot, id) = (key_slot(b"b"), cluster.id(to));
+    let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}");
+    cluster.wait_for_reply(from, &line, "+OK");
+    let moved = format!("-MOVED {slot} 127.0.0.1:{}", cluster.nodes[to].port);
+    for node in 0..cluster.nodes.len() {
+        cluster.wait_for_reply(node, "EXISTS b", if node == to { ":" } else { &moved });
+    }
+    cluster.wait_for_reply(to, "FT._LIST", "[+i]");
+}
+
 #[test]
-fn flushes_do_not_add_up_across_a_change_of_the_primaries() {
-    let mut cluster = form(2, 2, "");
+fn definitions_stay_until_every_slot_has_been_flushed() {
+    let mut cluster = form(2, 2, "--cluster-allow-replica-migration no");
     let new = cluster.add_node();
     (0..=new).for_each(|node| cluster.wait_for_info(node, "known_nodes", "3"));
     cluster.wait_for_info(new, "state", "ok");
-    run(&mut cluster.nodes[0].client(), &[CREATE, "FLUSHALL"]);
-    let (slot, id) = (key_slot(b"b"), cluster.id(new));
-    cluster.wait_for_reply(
-        0,
-        &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"),
-        "+OK",
+    let lists = || [0, 1, new].map(|node| cluster.call(node, "FT._LIST"));
+    // A slot escapes the flushes, although every node gets one.
+    run(&mut cluster.nodes[new].client(), &[CREATE, "FLUSHALL"]);
+    move_slot(&cluster, 0, new);
+    (0..new).for_each(|node| assert_eq!(cluster.call(node, "FLUSHALL"), "+OK"));
+    assert_eq!(lists(), ["[+i]"; 3]);
+    // Now every owner of slots has been flushed.
+    move_slot(&cluster, new, 1);
+    assert_eq!(cluster.call(0, "FLUSHALL"), "+OK");
+    assert_eq!(lists(), ["[+i]"; 3]);
+    move_slot(&cluster, 1, new);
+    assert_eq!(cluster.call(new, "FLUSHDB"), "+OK");
+    assert_eq!(lists(), ["[]"; 3]);
+}
+
+#[test]
+fn flushes_add_up_across_a_restart_and_a_failover() {
+    let mut cluster = form(3, 4, "--appendonly yes --appendfsync always");
+    run(&mut cluster.nodes[0].client(), &[CREATE, "FT.ALIASADD a i", "FT.DICTADD d word"]);
+    cluster.wait_for_reply(3, "FT.DICTDUMP d", r#"["word"]"#);
+    // No other primary learns of these flushes from the process that ran them.
+    let [first, second, third, _] = &mut cluster.nodes[..] else { panic!("four nodes") };
+    third.while_stopped(|| {
+        assert_replies(&mut first.client(), &[("FLUSHALL", "+OK"), ("WAIT 1 0", ":1")]);
+        first.kill();
+        run(&mut second.client(), &["MULTI", "FLUSHDB", "EXEC"]);
+        second.kill();
+    });
+    cluster.start_again(1);
+    cluster.wait_for_reply(3, "CLUSTER FAILOVER TAKEOVER", "+OK");
+    (1..4).for_each(|node| cluster.wait_for_reply(node, "FT._LIST", "[+i]"));
+    assert_eq!(cluster.call(2, "FLUSHALL"), "+OK");
+    for node in 1..4 {
+        assert_eq!(["FT._LIST", "FT.DICTDUMP d"].map(|line| cluster.call(node, line)), ["[]"; 2]);
+    }
+    run(&mut cluster.nodes[1].client(), &[CREATE, "FT.ALIASADD a i"]);
+}
+
+#[test]
+fn flush_of_one_primary_ends_a_temporary_index_and_keeps_its_other_documents() {
+    let cluster = form(2, 2, "");
+    let (client, other) = (&mut cluster.nodes[0].client(), &mut cluster.nodes[1].client());
+    run(client, &[CREATE, "FT.CREATE t TEMPORARY 1000 SCHEMA g TAG", "FT.ALIASADD a t"]);
+    run(other, &["HSET d:{a} g x"]);
+    run(client, &["FLUSHALL"]);
+    assert_replies(
+        other,
+        &[("FT._LIST", "[+i]"), ("FT.ALIASADD a i", "+OK"), ("EXISTS d:{a}", ":1")],
     );
-    let moved = format!("-MOVED {slot} 127.0.0.1:{}", cluster.nodes[new].port);
-    (0..new).for_each(|node| cluster.wait_for_reply(node, "GET b", &moved));
-    cluster.wait_for_reply(new, "FT._LIST", "[+i]");
-    assert_eq!(cluster.call(1, "FLUSHALL"), "+OK");
-    assert_eq!([0, 1].map(|node| cluster.call(node, "FT._LIST")), ["[+i]", "[+i]"]);
 }
 
 #[test]

@@ -95,6 +95,7 @@ fn run_seed(seed: u64) {
         eviction::check_indexing(&plan, &deployment);
     }
     checks::restart_from_files(&plan, &mut deployment, rng);
+    search::check_flush(&plan, &mut deployment);
     let (kept, sent) = (history.acknowledged(), history.outcomes.len());
     let (elapsed, failures) = (started.elapsed(), history.failures);
     println!("seed {seed}: {kept} of {sent} writes kept, {elapsed:.1?}, failures: {failures:?}");

@@ -5,7 +5,10 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::checks::items;
-use super::deployment::{Addresses, Command, Router, command, text};
+use super::deployment::{
+    Addresses, Command, Deployment, Router, call_once, command, eventually, expect_ok, text,
+};
+use super::operator::shut_down;
 use super::plan::{Feature, Plan};
 use crate::support::Reply;
 
@@ -103,6 +106,29 @@ pub(super) fn read(router: &mut Router, group: usize) -> Vec<Reply> {
     ids.inspect(|(key, id)| assert!(key.ends_with(&format!(":doc:{}", text(id))), "{key}"))
         .map(|it| it.1)
         .collect()
+}
+
+/// Flushes every primary, restarts the first one in between, and checks that the index is gone.
+pub(super) fn check_flush(plan: &Plan, deployment: &mut Deployment<'_>) {
+    if !plan.has(Feature::Search) {
+        return;
+    }
+    let wait_for_list = |port, expected: &str| {
+        eventually(|| match call_once(port, "FT._LIST").map(|reply| reply.to_string()) {
+            Some(list) if list == expected => Ok(()),
+            list => Err(format!("node {port} has the indexes {list:?}")),
+        });
+    };
+    let primaries = deployment.primaries();
+    for (step, node) in primaries.iter().copied().enumerate() {
+        wait_for_list(deployment.port(node), "[+index]");
+        expect_ok(deployment.port(node), "FLUSHALL");
+        if step == 0 {
+            shut_down(&mut deployment.servers[node], Some("SHUTDOWN NOW"));
+            deployment.start_again(node);
+        }
+    }
+    primaries.into_iter().for_each(|node| wait_for_list(deployment.port(node), "[]"));
 }
 
 fn create_with(router: &mut Router, option: &str) {
