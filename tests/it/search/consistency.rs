@@ -176,21 +176,21 @@ fn scan_waits_in_line_for_a_locked_key_while_other_indexes_advance() {
     holder.client.send_raw(b"CLIENT REPLY SKIP\r\nFT.ALTER i SCHEMA ADD x TAG\r\n").expect("sent");
     holder.send(Form::Eval, &["d:1"], "", "");
     holder.wait_until_running();
-    let mut progress = String::new();
-    wait_until("the scan stalls", || {
-        std::mem::replace(&mut progress, index_info(client, "percent_indexed")) == progress
+    // Each pass of the indexer also gives the scan a time slice.
+    let mut progress = Vec::new();
+    wait_until("the scan stalls for three passes", || {
+        let size = info(client, "search", "search_used_memory_indexes");
+        run(client, &[&format!("HSET o:{} g x", progress.len())]);
+        wait_until("a pass ends", || info(client, "search", "search_used_memory_indexes") != size);
+        progress.push(index_info(client, "percent_indexed"));
+        matches!(&progress[..], [.., a, b, c, d] if a == b && b == c && c == d)
     });
-    let size = info(client, "search", "search_used_memory_indexes");
-    run(client, &["HSET o:1 g x"]);
-    wait_until("the indexer runs", || info(client, "search", "search_used_memory_indexes") != size);
-    wait_until("the scan ends, although the key is never free", || {
-        let (mut next, parked) = (Holder::connect(&server), parked_count(client));
-        next.send(Form::Eval, &["d:1"], "", "");
-        wait_until("the next script waits", || parked_count(client) > parked);
-        std::mem::replace(&mut holder, next).release();
-        holder.wait_until_running();
-        !is_scanning(client)
-    });
+    let (mut next, parked) = (Holder::connect(&server), parked_count(client));
+    next.send(Form::Eval, &["d:1"], "", "");
+    wait_until("the next script waits", || parked_count(client) > parked);
+    std::mem::replace(&mut holder, next).release();
+    holder.wait_until_running();
+    wait_until("the scan ends, although the key is never free", || !is_scanning(client));
     holder.release();
     assert_eq!(count(client, "@x:{later}"), 3000);
 }

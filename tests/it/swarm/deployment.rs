@@ -277,8 +277,7 @@ impl<'a> Deployment<'a> {
         if self.plan.has_bus() {
             // A restarted primary hands over to a replica that has received more of the log.
             self.primary_of = eventually(|| self.cluster_roles());
-        }
-        if self.plan.has(Feature::Group) {
+            // A replica does not redirect a command without keys.
             self.primary.store(self.port(self.primaries()[0]), Ordering::Relaxed);
         }
         for (replica, _) in self.replicas() {
