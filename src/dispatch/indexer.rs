@@ -53,25 +53,35 @@ pub fn replace_indexes(server: &Arc<Server>, catalog: Catalog) {
 /// can no longer be rolled back.
 pub fn apply_index_reset(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
     if let Some(reset) = ks.effects.documents.reset.take() {
-        server.search.reset(ks.store, reset, &flushed_slots(server));
+        server.search.reset(ks.store, reset, flushed_slots(server));
         wake_indexer(server);
     }
 }
 
-/// Logs what a flush of database 0 means for the indexes of the cluster, in the same transaction as
-/// the running command. Replicas and the AOF do not know which slots it has flushed.
+/// Logs what a flush of database 0 means for the indexes of a cluster. Replicas and the AOF do not
+/// know which slots it has flushed.
 pub fn propagate_index_flush(server: &Server, ks: &mut Keyspace<'_>) {
-    let entries = server.search.catalog().flush_entries(&flushed_slots(server));
-    let log = &mut ks.effects.log;
-    if !entries.is_empty() && log.is_enabled && !log.is_muted {
-        log.push_with(ks.db, |command| command.arg(MERGE_COMMAND).arg(entries.encode()));
+    let entries = flushed_slots(server).map(|it| server.search.catalog().flush_entries(&it));
+    if let Some(entries) = entries.filter(|it| !it.is_empty()) {
+        ks.effects.log.push_before_transaction(&[MERGE_COMMAND.as_bytes(), &entries.encode()]);
     }
 }
 
-/// Returns the slots that a flush counts for, which are none outside a cluster or during a replay.
-fn flushed_slots(server: &Server) -> SlotSet {
-    let cluster = server.sharding().filter(|_| !server.status.is_rejecting(RejectReason::Loading));
-    cluster.map(|it| it.map().owned_slots()).unwrap_or_default()
+/// Removes all definitions with their versions, which must not reach the next cluster of this node.
+/// The caller holds the global barrier.
+pub fn forget_indexes(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
+    if server.search.catalog().has_entries() {
+        replace_indexes(server, Catalog::default());
+        ks.stats.dirty.add(1);
+        ks.effects.log.push_before_transaction(&[MERGE_COMMAND.as_bytes(), b"", b"RESET"]);
+    }
+}
+
+/// Returns the slots that a flush counts for, which are none during a replay, or `None` outside a
+/// cluster.
+fn flushed_slots(server: &Server) -> Option<SlotSet> {
+    let is_loading = server.status.is_rejecting(RejectReason::Loading);
+    server.sharding().map(|it| if is_loading { SlotSet::new() } else { it.map().owned_slots() })
 }
 
 /// Wakes the thread. Starts it if there is an index, or tries again at the next call.

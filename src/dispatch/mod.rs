@@ -39,7 +39,9 @@ pub use admission::redirect::blocked_client_redirect;
 pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;
 pub use fast::{FastCommand, check_fast_path, run_fast};
-pub use indexer::{apply_index_reset, propagate_index_flush, replace_indexes, wake_indexer};
+pub use indexer::{
+    apply_index_reset, forget_indexes, propagate_index_flush, replace_indexes, wake_indexer,
+};
 pub use locking::key_locks::{MigrateResult, finish_migrate};
 pub use maintenance::cron::{drop_slots, repeat_slot_drops, ticks_per_second};
 pub use maintenance::watch::unregister_watches;

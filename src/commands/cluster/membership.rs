@@ -12,6 +12,7 @@ use super::{cluster_or_group, has_keys};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
 };
+use crate::dispatch::forget_indexes;
 use crate::node::cluster::apply_cluster_role;
 use crate::server::RejectReason;
 use crate::session::ClientFlags;
@@ -225,6 +226,9 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         tracing::warn!("CLUSTER RESET: {error}");
     }
     apply_cluster_role(cx.server, &mut cx.ks.effects.log);
+    if cx.server.is_cluster {
+        forget_indexes(cx.server, &mut cx.ks);
+    }
     if was_replica {
         return discard_replica_data(cx);
     }

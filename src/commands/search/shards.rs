@@ -67,7 +67,7 @@ pub(super) enum Role {
 /// What the coordinator adds to the command of its client.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct ShardRequest {
-    /// See [`Index::digest`].
+    /// See `Catalog::index_digest`.
     digest: u64,
     /// The settings of the coordinator.
     pub dialect: u64,
@@ -130,7 +130,9 @@ fn run_part(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
     let found = HANDLERS.iter().find(|(name, len, _)| args.is(0, name) && args.len() >= *len);
     let (handler, request) = (found.ok_or(CommandError::Syntax)?.2, attempt.shard_request());
     attempt.timeout_ms = Some(request.timeout_ms);
-    let digest = attempt.server.search.catalog().get(args.at(1)).map(|index| index.digest());
+    let catalog = attempt.server.search.catalog();
+    let digest = catalog.get(args.at(1)).map(|index| catalog.index_digest(index));
+    drop(catalog);
     let answer = match (digest == Some(request.digest)).then(|| handler(attempt, args, reply)) {
         None => {
             // The coordinator does not exchange entries if it is a replica, or this node has no slots.
@@ -263,7 +265,8 @@ impl Attempt<'_> {
     fn new_request(&self, index: &Index) -> ShardRequest {
         let dialect = self.server.config.search_default_dialect.get() as u64;
         let timeout_ms = self.timeout().min(TIMEOUT_MAX).as_millis() as u64;
-        ShardRequest { digest: index.digest(), dialect, timeout_ms, ..ShardRequest::default() }
+        let digest = self.server.search.catalog().index_digest(index);
+        ShardRequest { digest, dialect, timeout_ms, ..ShardRequest::default() }
     }
 
     /// Runs a command on all owners of slots, and on the nodes in `also`. Fails unless they all succeed.

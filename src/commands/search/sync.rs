@@ -21,7 +21,8 @@ use super::shards::disjoint_union;
 use super::{INDEX, READ, check_access, error};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
 use crate::dispatch::{
-    Executor, Pool, Restrictions, apply_index_reset, replace_indexes, spawn_on_pool, under_barrier,
+    Executor, Pool, Restrictions, apply_index_reset, forget_indexes, replace_indexes,
+    spawn_on_pool, under_barrier,
 };
 use crate::migration::query_other_primaries;
 use crate::server::search::{Catalog, CatalogError, Entries, Index, MERGE_COMMAND};
@@ -332,9 +333,14 @@ fn catalog(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `FT._MERGE entries [SKIPINITIALSCAN]`. Only the log has the option.
+/// `FT._MERGE entries [SKIPINITIALSCAN | RESET]`. Only the log has the options.
 fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_all_keys(cx, args, true)?;
+    if cx.is_replay() && args.len() == 3 && args.is(2, "reset") {
+        forget_indexes(cx.server, &mut cx.ks);
+        cx.reply.bulk(b"");
+        return Ok(());
+    }
     let entries = Entries::decode(args.at(1))?;
     match args.len() {
         2 if !cx.is_replay() => receive(cx.server, &mut cx.ks, entries)?,

@@ -243,15 +243,20 @@ impl Catalog {
         }
     }
 
-    /// Returns the same definitions with indexes that are still to be built, for other keys. A
-    /// `TEMPORARY` index is removed, because it would delete those.
-    pub(super) fn emptied(&self) -> Self {
+    /// Returns the same definitions with indexes that are still to be built.
+    pub(super) fn rebuilt(&self) -> Self {
         let new = |old: &Index| Index::new(&old.name, old.definition(), old.statements());
         let indexes = self.indexes().map(|index| (index.name.clone(), new(index).into())).collect();
-        let mut emptied = Self { indexes, ..self.clone() };
+        Self { indexes, ..self.clone() }
+    }
+
+    /// Returns the catalog for the keys of another database. A `TEMPORARY` index is removed, because
+    /// it would delete those.
+    pub(super) fn swapped(&self) -> Self {
+        let mut swapped = self.rebuilt();
         let temporary = self.indexes().filter(|index| index.definition().idle_max.is_some());
-        temporary.for_each(|index| emptied.remove(index));
-        emptied
+        temporary.for_each(|index| swapped.remove(index));
+        swapped
     }
 }
 

@@ -3,8 +3,8 @@
 //! Of two entries for a name, the greater one wins, so all nodes converge in whatever order they
 //! merge. A deleted name keeps its version.
 //!
-//! A flush removes the entries of one node only, and adds its slots to their [`Flushes`]. An entry is
-//! deleted once those cover every slot.
+//! A flush adds the slots of its node to the [`Flushes`] of each entry. An entry is deleted once those
+//! cover every slot.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::{alias_statement, dictionary_statement, with_words};
 use super::flushes::{ALL_SLOTS, Flushes};
-use super::{Catalog, CatalogError};
+use super::{Catalog, CatalogError, Index};
 
 /// The command that applies entries, on other primaries, on replicas and from an AOF.
 pub const MERGE_COMMAND: &str = "FT._MERGE";
@@ -135,6 +135,12 @@ impl Catalog {
         })
     }
 
+    /// Returns a value that is the same on nodes that agree on an index and on its flushes.
+    pub fn index_digest(&self, index: &Index) -> u64 {
+        let record = self.flushes.0.get(&key(INDEX, &index.name));
+        index.digest() ^ record.map_or(0, |record| xxh3_64(&wire::encode(record)))
+    }
+
     /// Gives a new version to each entry that differs from `before`, and returns those.
     pub fn record_changes(&mut self, before: &Entries, now_ms: u64, id: u64) -> Entries {
         let (before, mut changes) = (&before.by_key, self.entries().by_key);
@@ -169,14 +175,24 @@ impl Catalog {
     ///
     /// Fails without a change to any index if an entry is malformed.
     pub fn merge(&mut self, entries: Entries, skips_scan: bool) -> Result<Entries, CatalogError> {
-        let (mut newer, mut extensions) = (self.newer(entries), Vec::new());
-        for (key, (history, statements)) in &newer.by_key {
-            match key.split_first() {
-                Some((&INDEX, name)) => extensions.extend(self.replace_index(name, statements)?),
-                Some((&DICTIONARY, name)) => self.replace_dictionary(name, statements)?,
-                _ => return Err(CatalogError::Malformed),
+        let mut newer = self.apply(entries, skips_scan)?;
+        // The second round deletes the aliases of the indexes that the first one has deleted.
+        for _ in 0..2 {
+            if let Some(deletions) = Some(self.implied_deletions()).filter(|it| !it.is_empty()) {
+                newer.by_key.extend(self.apply(deletions, false)?.by_key);
             }
-            self.versions.insert(key.clone(), history.clone());
+        }
+        self.forget_old_records();
+        Ok(newer)
+    }
+
+    fn apply(&mut self, entries: Entries, skips_scan: bool) -> Result<Entries, CatalogError> {
+        let (newer, mut extensions) = (self.newer(entries), Vec::new());
+        for (key, (history, statements)) in &newer.by_key {
+            extensions.extend(self.replace(key, statements)?);
+            if !history.is_empty() {
+                self.versions.insert(key.clone(), history.clone());
+            }
         }
         for statement in &extensions {
             with_words(statement.to_vec(), |words| match *words {
@@ -189,11 +205,6 @@ impl Catalog {
             })?;
         }
         self.flushes.0.extend(newer.flushes.0.clone());
-        let deletions = self.implied_deletions();
-        if !deletions.is_empty() {
-            newer.by_key.extend(self.merge(deletions, false)?.by_key);
-        }
-        self.forget_old_records();
         Ok(newer)
     }
 
@@ -212,15 +223,16 @@ impl Catalog {
         Entries { flushes: Flushes(records.collect()), ..Entries::default() }
     }
 
-    /// Returns the catalog after a flush of `slots`. The names get no new versions, and return from
-    /// the other nodes until every slot has been flushed.
+    /// Returns the catalog after a flush of `slots`. A definition without a version may come from the
+    /// log of a standalone server, so the flush removes it from this node.
     pub(super) fn flushed(&self, slots: &SlotSet) -> Self {
-        let mut own = self.clone();
-        // Only a definition can fail to apply.
-        _ = own.merge(self.flush_entries(slots), false);
-        let mut flushed = Self::default();
-        flushed.versions.extend(own.deletions().map(|(it, key)| (key.clone(), it.clone())));
-        flushed.flushes = own.flushes;
+        let mut flushed = self.rebuilt();
+        // A deletion cannot fail.
+        _ = flushed.merge(self.flush_entries(slots), false);
+        let keys = Vec::from_iter(flushed.defined_keys());
+        for key in keys.iter().filter(|key| !self.versions.contains_key(*key)) {
+            _ = flushed.replace(key, &[]);
+        }
         flushed
     }
 
@@ -244,7 +256,21 @@ impl Catalog {
         Entries::without_flushes(deleted.filter_map(deletion).collect())
     }
 
-    /// Returns the statements that are still to be applied, because the index stays.
+    /// Returns the statements that are still to be applied, because an index stays.
+    fn replace<'a>(
+        &mut self,
+        key: &[u8],
+        statements: &'a [Name],
+    ) -> Result<&'a [Name], CatalogError> {
+        match key.split_first() {
+            Some((&INDEX, name)) => self.replace_index(name, statements),
+            Some((&DICTIONARY, name)) => {
+                self.replace_dictionary(name, statements).map(|()| &[][..])
+            }
+            _ => Err(CatalogError::Malformed),
+        }
+    }
+
     fn replace_index<'a>(
         &mut self,
         name: &[u8],

@@ -145,12 +145,14 @@ impl SearchIndexes {
 
     /// Drops or rebuilds the indexes after a flush or a swap of their database. `slots` are those
     /// that a flush counts for in a cluster. See [`SearchIndexes::replace`] for the duties of the caller.
-    pub fn reset(&self, store: &Store, reset: DatabaseReset, slots: &SlotSet) {
+    pub fn reset(&self, store: &Store, reset: DatabaseReset, slots: Option<SlotSet>) {
         self.announced.lock().clear();
         self.synced_map_version.store(0, Ordering::Relaxed);
         let catalog = match reset {
-            DatabaseReset::Flushed => self.catalog().flushed(slots),
-            DatabaseReset::Swapped => self.catalog().emptied(),
+            DatabaseReset::Flushed => {
+                slots.map(|it| self.catalog().flushed(&it)).unwrap_or_default()
+            }
+            DatabaseReset::Swapped => self.catalog().swapped(),
         };
         self.replace(store, catalog);
     }

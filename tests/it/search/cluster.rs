@@ -9,7 +9,7 @@ use super::{count, index_info, keys, run, start};
 use crate::strong::Cluster;
 use crate::support::commands::{assert_replies, call, info};
 use crate::support::lock_holder::{allow_time_for, read};
-use crate::support::{Client, Reply, wait_until};
+use crate::support::{Client, Reply, Server, valkey, wait_until};
 use crate::tools::cluster::{address, finish, spawn};
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG n NUMERIC \
@@ -161,11 +161,12 @@ fn simultaneous_definitions_all_take_effect() {
         assert!(cluster.call(node, "INFO search").contains("search_number_of_indexes:15"));
     }
     (0..3).for_each(|node| assert_eq!(cluster.call(node, "FLUSHALL"), "+OK"));
+    assert_eq!(cluster.call(1, "FT.INFO i00"), "-Unknown index name");
     assert_eq!(cluster.call(0, "FT._LIST"), "[]");
 }
 
 #[test]
-fn flush_of_every_primary_deletes_definitions_that_have_returned_meanwhile() {
+fn flush_of_every_primary_deletes_the_definitions() {
     let cluster = form(3, 4, "");
     let definitions = [CREATE, "FT.ALIASADD a i", "FT.DICTADD d word"];
     for order in [[0, 1, 2], [2, 1, 0], [1, 1, 0]] {
@@ -255,6 +256,53 @@ fn flush_of_one_primary_ends_a_temporary_index_and_keeps_its_other_documents() {
         other,
         &[("FT._LIST", "[+i]"), ("FT.ALIASADD a i", "+OK"), ("EXISTS d:{a}", ":1")],
     );
+}
+
+/// Valkey discards a transaction that has an unknown command.
+#[test]
+#[ignore = "needs valkey-server"]
+fn flush_with_an_index_reaches_a_valkey_replica() {
+    let cluster = form(1, 1, "");
+    let port = cluster.nodes[0].port.to_string();
+    let replica = Server::start_binary(&valkey(), &["--replicaof", "127.0.0.1", &port]);
+    let client = &mut cluster.nodes[0].client();
+    for flush in [&["FLUSHALL"][..], &["MULTI", "SET a 1", "FLUSHDB", "EXEC"]] {
+        run(client, &[CREATE, "HSET d:1 g x"]);
+        wait_until("the key arrives", || call(&mut replica.client(), "DBSIZE") == ":1");
+        run(client, flush);
+        assert_eq!(call(client, "WAIT 1 0"), ":1");
+        assert_eq!(call(&mut replica.client(), "DBSIZE"), ":0");
+    }
+}
+
+#[test]
+fn node_brings_no_definitions_or_deletions_to_its_next_cluster() {
+    let (mut old, new) = (form(1, 1, "--appendonly yes --appendfsync always"), form(1, 1, ""));
+    run(&mut new.nodes[0].client(), &[CREATE]);
+    let temporary = "FT.CREATE t TEMPORARY 1000 SCHEMA g TAG";
+    run(&mut old.nodes[0].client(), &[CREATE, "FT.DROPINDEX i", temporary, "CLUSTER RESET"]);
+    old.nodes[0].kill();
+    old.start_again(0);
+    assert_eq!(old.call(0, &format!("CLUSTER MEET 127.0.0.1 {}", new.nodes[0].port)), "+OK");
+    old.wait_for_info(0, "state", "ok");
+    assert_eq!([&old, &new].map(|cluster| cluster.call(0, "FT._LIST")), ["[+i]"; 2]);
+}
+
+#[test]
+fn definitions_of_a_standalone_server_spread_and_can_be_changed_and_flushed() {
+    let (mut cluster, single) = (form(2, 2, ""), start(&[]));
+    run(&mut single.client(), &[CREATE, "FT.DICTADD d word", "SAVE"]);
+    cluster.nodes[0].kill();
+    let [from, to] = [&single, &cluster.nodes[0]].map(|server| server.dir().join("dump.rdb"));
+    std::fs::copy(from, to).expect("the snapshot exists");
+    cluster.start_again(0);
+    (0..2).for_each(|node| cluster.wait_for_info(node, "state", "ok"));
+    assert_eq!(cluster.call(1, "FT.DICTADD d other"), ":1");
+    for node in 0..2 {
+        assert_eq!(cluster.call(node, "FT._LIST"), "[+i]");
+        assert_eq!(cluster.call(node, "FLUSHALL"), "+OK");
+    }
+    assert_eq!(["FT._LIST", "FT.DICTDUMP d"].map(|line| cluster.call(0, line)), ["[]"; 2]);
 }
 
 #[test]

@@ -195,12 +195,23 @@ impl PendingWrites {
         self.bytes.splice(start + 1..start + 2, digits);
     }
 
+    /// Buffers a command that uses no database before the current transaction, unless propagation is
+    /// off. A replica that does not know the command would otherwise discard the whole transaction.
+    pub fn push_before_transaction(&mut self, args: &[&[u8]]) {
+        if self.is_enabled && !self.is_muted {
+            let mut command = Vec::new();
+            write_command(&mut command, args.iter().copied());
+            self.insert_at_transaction_start(&command);
+            self.transaction_start += command.len();
+        }
+    }
+
     fn start_command(&mut self, db: u16) {
         self.flags.0 |= PropagationFlags::LOGGED;
         if self.skip_multi {
             (self.transaction_start, self.transaction_commands) = (self.bytes.len(), 0);
         } else if self.transaction_commands == 1 {
-            self.insert_multi();
+            self.insert_at_transaction_start(MULTI);
         }
         self.transaction_commands += 1;
         match self.first {
@@ -211,13 +222,12 @@ impl PendingWrites {
         self.db = db;
     }
 
-    /// Inserts `MULTI` before the first command of the transaction, once a second command follows.
-    fn insert_multi(&mut self) {
-        self.bytes.splice(self.transaction_start..self.transaction_start, MULTI.iter().copied());
+    fn insert_at_transaction_start(&mut self, bytes: &[u8]) {
+        self.bytes.splice(self.transaction_start..self.transaction_start, bytes.iter().copied());
         if let Some((_, at)) = &mut self.first
             && *at >= self.transaction_start
         {
-            *at += MULTI.len();
+            *at += bytes.len();
         }
     }
 
