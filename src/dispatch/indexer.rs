@@ -79,7 +79,7 @@ pub fn forget_indexes(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
 
 /// Returns the slots that a flush counts for, which are none during a replay, or `None` outside a
 /// cluster.
-fn flushed_slots(server: &Server) -> Option<SlotSet> {
+pub fn flushed_slots(server: &Server) -> Option<SlotSet> {
     let is_loading = server.status.is_rejecting(RejectReason::Loading);
     server.sharding().map(|it| if is_loading { SlotSet::new() } else { it.map().owned_slots() })
 }

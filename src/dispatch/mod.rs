@@ -40,7 +40,8 @@ pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;
 pub use fast::{FastCommand, check_fast_path, run_fast};
 pub use indexer::{
-    apply_index_reset, forget_indexes, propagate_index_flush, replace_indexes, wake_indexer,
+    apply_index_reset, flushed_slots, forget_indexes, propagate_index_flush, replace_indexes,
+    wake_indexer,
 };
 pub use locking::key_locks::{MigrateResult, finish_migrate};
 pub use maintenance::cron::{drop_slots, repeat_slot_drops, ticks_per_second};

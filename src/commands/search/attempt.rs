@@ -21,7 +21,7 @@ use crate::commands::{
     CommandError, CommandResult, Completion, LockProvider, LockScope, ManualCx, Outcome,
     PendingReply, Stop, WaitReason,
 };
-use crate::dispatch::{Pool, on_worker, spawn_on_pool, wake_indexer};
+use crate::dispatch::{Pool, flushed_slots, on_worker, spawn_on_pool, wake_indexer};
 use crate::server::Server;
 use crate::server::search::{Catalog, Index, Snapshot, Stored, query_bytes_max, read_sources};
 
@@ -225,11 +225,7 @@ impl<'a> Attempt<'a> {
         if self.can_ask_others() {
             _ = self.sync();
         }
-        Ok(if self.is_flushed()? {
-            Arc::default()
-        } else {
-            Arc::clone(&self.server.search.catalog())
-        })
+        Ok(self.flushed_catalog()?.unwrap_or_else(|| Arc::clone(&self.server.search.catalog())))
     }
 
     /// Exchanges definitions with the other primaries, within the time limit of the query.
@@ -271,7 +267,8 @@ impl<'a> Attempt<'a> {
             }
         }
         let found = self.server.search.catalog().get(name).cloned();
-        let (Some(index), false) = (found, self.is_flushed()?) else { return Ok(None) };
+        let is_deleted = self.flushed_catalog()?.is_some_and(|it| it.get(name).is_none());
+        let (Some(index), false) = (found, is_deleted) else { return Ok(None) };
         check_access(self.server, (self.user, args), &index.definition().prefixes, false)?;
         index.touch();
         Ok(Some(index))
@@ -430,12 +427,14 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    fn is_flushed(&mut self) -> Result<bool, CommandError> {
+    /// Returns the catalog after the running transaction, if that has flushed the database.
+    fn flushed_catalog(&mut self) -> Result<Option<Arc<Catalog>>, CommandError> {
         let mut reset = None;
         if let Place::Transaction(locks) = &mut self.place {
             locks.with_locks(LockScope::All, &mut |ks| reset = ks.effects.documents.reset)?;
         }
-        Ok(reset == Some(DatabaseReset::Flushed))
+        let flushed = || self.server.search.flushed_catalog(flushed_slots(self.server)).into();
+        Ok((reset == Some(DatabaseReset::Flushed)).then(flushed))
     }
 
     /// Copies documents under the latches of their shards.

@@ -141,7 +141,7 @@ pub(super) fn info(
         Role::Alone => Status::of(attempt, &index)?,
         Role::Shard(_) => {
             return Status::of(attempt, &index)
-                .map(|it| attempt.answer_survey(wire::encode(&it), reply));
+                .map(|it| attempt.answer_survey(&index, wire::encode(&it), reply));
         }
         Role::Coordinator { .. } => {
             let parts = attempt.survey((&index, args))?;

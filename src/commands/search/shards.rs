@@ -20,7 +20,7 @@ use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Flag
 use crate::dispatch::Pool;
 use crate::migration::query_other_primaries;
 use crate::server::Server;
-use crate::server::search::Index;
+use crate::server::search::{Index, cover_all_slots};
 
 /// A query is repeated for this long while slots move or definitions differ.
 const RETRY_TIME: Duration = Duration::from_secs(2);
@@ -67,7 +67,7 @@ pub(super) enum Role {
 /// What the coordinator adds to the command of its client.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct ShardRequest {
-    /// See `Catalog::index_digest`.
+    /// See [`Index::digest`].
     digest: u64,
     /// The settings of the coordinator.
     pub dialect: u64,
@@ -89,6 +89,8 @@ struct Answer {
     outgoing: Option<(Bits, Vec<Name>)>,
     /// The IDs of the nodes to which it is moving slots key by key.
     targets: Vec<Name>,
+    /// The ranges of slots that have been flushed since the index was last changed.
+    flushed: Vec<(u16, u16)>,
     part: Name,
     /// The node has no index with this digest.
     is_outdated: bool,
@@ -130,9 +132,7 @@ fn run_part(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
     let found = HANDLERS.iter().find(|(name, len, _)| args.is(0, name) && args.len() >= *len);
     let (handler, request) = (found.ok_or(CommandError::Syntax)?.2, attempt.shard_request());
     attempt.timeout_ms = Some(request.timeout_ms);
-    let catalog = attempt.server.search.catalog();
-    let digest = catalog.get(args.at(1)).map(|index| catalog.index_digest(index));
-    drop(catalog);
+    let digest = attempt.server.search.catalog().get(args.at(1)).map(|index| index.digest());
     let answer = match (digest == Some(request.digest)).then(|| handler(attempt, args, reply)) {
         None => {
             // The coordinator does not exchange entries if it is a replica, or this node has no slots.
@@ -172,7 +172,7 @@ impl Attempt<'_> {
                 (slots.clone(), request.incoming.as_ref().map(|it| &it.1[..]));
             all.insert_all(&outgoing);
             let view = view.restricted(&to_slots(&all), excluded.unwrap_or_default(), cx)?;
-            let mut answer = Answer { slots: Bits(slots), ..Answer::new(server) };
+            let mut answer = Answer { slots: Bits(slots), ..Answer::new(server, index) };
             if request.is_survey {
                 let part = plan.scored_query().map(|query| Corpus::measure(&view, query, cx));
                 return Ok(Answer { part: part.transpose()?.unwrap_or_default().into(), ..answer });
@@ -201,8 +201,8 @@ impl Attempt<'_> {
     }
 
     /// Writes the part of this shard for [`Attempt::survey`].
-    pub(super) fn answer_survey(&self, part: Vec<u8>, reply: &mut Reply<'_>) {
-        reply.raw(&wire::encode(&Answer { part: part.into(), ..Answer::new(self.server) }));
+    pub(super) fn answer_survey(&self, index: &Index, part: Vec<u8>, reply: &mut Reply<'_>) {
+        reply.raw(&wire::encode(&Answer { part: part.into(), ..Answer::new(self.server, index) }));
     }
 
     /// Returns the statistics of each shard.
@@ -265,8 +265,7 @@ impl Attempt<'_> {
     fn new_request(&self, index: &Index) -> ShardRequest {
         let dialect = self.server.config.search_default_dialect.get() as u64;
         let timeout_ms = self.timeout().min(TIMEOUT_MAX).as_millis() as u64;
-        let digest = self.server.search.catalog().index_digest(index);
-        ShardRequest { digest, dialect, timeout_ms, ..ShardRequest::default() }
+        ShardRequest { digest: index.digest(), dialect, timeout_ms, ..ShardRequest::default() }
     }
 
     /// Runs a command on all owners of slots, and on the nodes in `also`. Fails unless they all succeed.
@@ -309,7 +308,8 @@ impl Attempt<'_> {
         let Some(others) = others.transpose()? else { return Err(self.retry()) };
         let answers = own.iter().chain(&others).map(|bytes| wire::decode::<Answer>(bytes));
         let answers = answers.collect::<Result<Vec<_>, _>>()?;
-        if answers.iter().any(|answer| answer.is_outdated) {
+        let flushed = Vec::from_iter(answers.iter().flat_map(|it| it.flushed.iter().copied()));
+        if cover_all_slots(flushed) || answers.iter().any(|answer| answer.is_outdated) {
             self.sync()?;
             return Err(self.retry());
         }
@@ -353,10 +353,11 @@ impl ShardRequest {
 }
 
 impl Answer {
-    fn new(server: &Server) -> Self {
+    fn new(server: &Server, index: &Index) -> Self {
         let targets = server.sharding().expect("this is a cluster").map().migration_targets();
         Self {
             targets: targets.iter().map(|id| id.as_bytes()[..].into()).collect(),
+            flushed: server.search.catalog().flushed_slots(index),
             ..Self::default()
         }
     }

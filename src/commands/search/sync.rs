@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tsubame_base::protocol::{Args, OwnedArgs};
 use tsubame_base::sys::unix_ms;
-use tsubame_cluster::{SLOTS, SlotSet};
+use tsubame_cluster::{NodeId, SLOTS, SlotSet};
 use tsubame_consensus::Admission;
 use tsubame_search::Name;
 use tsubame_storage::keyspace::{Keyspace, SEARCH_DB};
@@ -182,12 +182,17 @@ pub(super) fn sync_while(
         for answer in &answers {
             let entries = Entries::decode(answer)?;
             if !search.catalog().newer(entries.clone()).is_empty() {
-                on_primary(server, move |server, ks| receive(server, ks, entries.clone()))?;
+                on_primary(server, move |server, ks| match server.sharding().map(|it| it.map()) {
+                    // The node has been reset meanwhile.
+                    Some(map) if map.other_owners(&[], false).is_empty() => Ok(()),
+                    _ => receive(server, ks, entries.clone()),
+                })?;
             }
             all_known &= *answer == search.catalog().entries().encode();
         }
         if !all_known {
-            ask(server, &[MERGE.name.as_bytes(), &search.catalog().entries().encode()], is_wanted)?;
+            let (entries, sender) = (search.catalog().entries().encode(), map.my_id().as_bytes());
+            ask(server, &[MERGE.name.as_bytes(), &entries, b"FROM", sender], is_wanted)?;
         }
     }
     Err(error("TRYAGAIN The search indexes are being changed on other nodes"))
@@ -333,7 +338,7 @@ fn catalog(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `FT._MERGE entries [SKIPINITIALSCAN | RESET]`. Only the log has the options.
+/// `FT._MERGE entries [FROM node-id | SKIPINITIALSCAN | RESET]`. Only the log has the last two.
 fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_all_keys(cx, args, true)?;
     if cx.is_replay() && args.len() == 3 && args.is(2, "reset") {
@@ -344,6 +349,14 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let entries = Entries::decode(args.at(1))?;
     match args.len() {
         2 if !cx.is_replay() => receive(cx.server, &mut cx.ks, entries)?,
+        4 if args.is(2, "from") => {
+            // After `CLUSTER RESET`, the previous cluster may still call this node.
+            let sender = NodeId::parse(args.at(3)).zip(cx.server.sharding());
+            if sender.is_none_or(|(id, cluster)| cluster.map().address_of(&id, false).is_none()) {
+                return Err(error("TRYAGAIN The sender is not a known node of this cluster"));
+            }
+            receive(cx.server, &mut cx.ks, entries)?;
+        }
         2 => apply_entries(cx.server, &mut cx.ks, entries, false)?,
         3 if args.is(2, "skipinitialscan") => apply_entries(cx.server, &mut cx.ks, entries, true)?,
         _ => return Err(CommandError::Syntax),

@@ -135,10 +135,11 @@ impl Catalog {
         })
     }
 
-    /// Returns a value that is the same on nodes that agree on an index and on its flushes.
-    pub fn index_digest(&self, index: &Index) -> u64 {
-        let record = self.flushes.0.get(&key(INDEX, &index.name));
-        index.digest() ^ record.map_or(0, |record| xxh3_64(&wire::encode(record)))
+    /// Returns the ranges of slots that have been flushed since an index was last changed.
+    pub fn flushed_slots(&self, index: &Index) -> Vec<(u16, u16)> {
+        let key = key(INDEX, &index.name);
+        let record = self.flushes.0.get(&key).filter(|record| record.0 == self.version(&key));
+        record.map(|record| record.1.clone()).unwrap_or_default()
     }
 
     /// Gives a new version to each entry that differs from `before`, and returns those.

@@ -35,13 +35,7 @@ impl Flushes {
         if own.is_some_and(|own| own.0 > *version) {
             return None;
         }
-        let mut ranges = [own.map_or(&[][..], |own| &own.1), slots].concat();
-        ranges.compact_sort();
-        ranges.dedup_by(|next, kept| {
-            let is_adjacent = next.0 <= kept.1.saturating_add(1);
-            kept.1 = if is_adjacent { kept.1.max(next.1) } else { kept.1 };
-            is_adjacent
-        });
+        let ranges = union([own.map_or(&[][..], |own| &own.1), slots].concat());
         own.is_none_or(|own| own.1 != ranges).then_some((*version, ranges))
     }
 
@@ -59,6 +53,21 @@ impl Flushes {
             self.0.retain(|_, record| record.0 > versions[versions.len() - RECORDS_MAX - 1]);
         }
     }
+}
+
+/// Returns `true` if the ranges together have every slot.
+pub fn cover_all_slots(ranges: Vec<(u16, u16)>) -> bool {
+    union(ranges) == [ALL_SLOTS]
+}
+
+fn union(mut ranges: Vec<(u16, u16)>) -> SlotRanges {
+    ranges.compact_sort();
+    ranges.dedup_by(|next, kept| {
+        let is_adjacent = next.0 <= kept.1.saturating_add(1);
+        kept.1 = if is_adjacent { kept.1.max(next.1) } else { kept.1 };
+        is_adjacent
+    });
+    ranges
 }
 
 #[cfg(test)]

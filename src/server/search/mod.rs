@@ -25,6 +25,7 @@ use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
 pub use self::catalog::{Catalog, CatalogError};
 pub use self::cursor::Cursor;
 pub use self::entries::{Entries, MERGE_COMMAND};
+pub use self::flushes::cover_all_slots;
 pub use self::index::{Failures, Index, Snapshot};
 pub use self::scan::ScanProgress;
 pub use self::stored::{JsonType, Stored, read_sources};
@@ -149,12 +150,15 @@ impl SearchIndexes {
         self.announced.lock().clear();
         self.synced_map_version.store(0, Ordering::Relaxed);
         let catalog = match reset {
-            DatabaseReset::Flushed => {
-                slots.map(|it| self.catalog().flushed(&it)).unwrap_or_default()
-            }
+            DatabaseReset::Flushed => self.flushed_catalog(slots),
             DatabaseReset::Swapped => self.catalog().swapped(),
         };
         self.replace(store, catalog);
+    }
+
+    /// Returns the catalog that a flush leaves. See [`SearchIndexes::reset`] for `slots`.
+    pub fn flushed_catalog(&self, slots: Option<SlotSet>) -> Catalog {
+        slots.map(|slots| self.catalog().flushed(&slots)).unwrap_or_default()
     }
 
     /// Queues the current values of the keys that the running section has changed, as one batch per

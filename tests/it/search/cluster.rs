@@ -289,6 +289,23 @@ fn node_brings_no_definitions_or_deletions_to_its_next_cluster() {
 }
 
 #[test]
+fn reset_node_refuses_the_definitions_of_its_previous_cluster() {
+    let cluster = form(2, 2, "");
+    run(&mut cluster.nodes[0].client(), &[CREATE, "CLUSTER RESET"]);
+    assert_eq!([1, 0].map(|node| cluster.call(node, "FT._LIST")), ["[+i]", "[]"]);
+}
+
+#[test]
+fn index_stays_usable_after_a_flush_that_another_primary_cannot_record() {
+    let cluster = form(2, 2, "");
+    let (client, other) = (&mut cluster.nodes[0].client(), &mut cluster.nodes[1].client());
+    run(other, &[CREATE, "HSET d:{a} g x", "CONFIG SET min-replicas-to-write 1"]);
+    run(client, &["HSET d:{b} g x", "MULTI", "FLUSHALL", "HSET d:{b}2 g x", "FT._LIST"]);
+    assert_eq!(call(client, "EXEC"), "[+OK, :1, [+i]]");
+    assert_eq!([keys(client, "*"), keys(other, "*")], ["d:{a} d:{b}2"; 2]);
+}
+
+#[test]
 fn definitions_of_a_standalone_server_spread_and_can_be_changed_and_flushed() {
     let (mut cluster, single) = (form(2, 2, ""), start(&[]));
     run(&mut single.client(), &[CREATE, "FT.DICTADD d word", "SAVE"]);

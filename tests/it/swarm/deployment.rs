@@ -32,7 +32,7 @@ pub(super) fn call_once(port: u16, line: &str) -> Option<Reply> {
 
 /// Returns a field of INFO, or an empty string if there is none.
 pub(super) fn info(port: u16, field: &str) -> String {
-    let text = call_once(port, "INFO memory persistence replication errorstats tiered")
+    let text = call_once(port, "INFO memory persistence replication stats errorstats tiered")
         .map(|reply| text(&reply));
     let value = |line: &str| Some(line.strip_prefix(field)?.strip_prefix(':')?.to_owned());
     text.unwrap_or_default().lines().find_map(value).unwrap_or_default()

@@ -10,8 +10,11 @@ use super::plan::{Feature, Plan};
 use super::workload;
 use crate::support::{Client, wait_until};
 
-/// A value of this many members of 10 KB is twice as large as the headroom of a server.
-const MEMBERS: usize = 300;
+/// The buffers of a synchronization count up to about a megabyte each.
+const SYNC_HEADROOM_BYTES: u64 = 3_000_000;
+
+/// A value of this many members of 10 KB is twice as large as that headroom.
+const MEMBERS: usize = 600;
 
 /// Overwrites a large value during a stalled full synchronization. The data does not grow, so
 /// nothing may be evicted.
@@ -33,7 +36,8 @@ pub(super) fn check_overwrites(plan: &Plan, deployment: &Deployment<'_>, rng: &m
     expect_ok(port, "CONFIG SET rdbcompression no repl-backlog-size 16384");
     // The fillers stall the snapshot. The server does not count them while a snapshot shares them,
     // so their size is added here.
-    let (fillers, mut limit) = (plan.keys(0, "filler", 30), counted_memory(port) + HEADROOM_BYTES);
+    let (fillers, mut limit) =
+        (plan.keys(0, "filler", 30), counted_memory(port) + SYNC_HEADROOM_BYTES);
     for key in &fillers {
         router.call(0, command!["SETRANGE", key, (2 << 20) - 1, "x"]);
         let usage = router.call(0, command!["MEMORY", "USAGE", key]).to_string();
@@ -44,10 +48,10 @@ pub(super) fn check_overwrites(plan: &Plan, deployment: &Deployment<'_>, rng: &m
     replica.call(&["REPLCONF", "version", "9.0.0"]);
     replica.send(&["SYNC"]).expect("the server runs");
     wait_until("the synchronization begins", || replica.has_reply());
-    let evicted = info(port, "evicted_keys");
+    let evicted = evicted_keys(port);
     expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
     write(&mut router, "b");
-    assert_eq!(info(port, "evicted_keys"), evicted, "{name} has evicted keys");
+    assert_eq!(evicted_keys(port), evicted, "{name} has evicted keys");
     expect_ok(port, "CONFIG SET maxmemory 0");
     router.call(0, [command!["DEL", key], fillers].concat());
 }
@@ -71,11 +75,15 @@ pub(super) fn check_indexing(plan: &Plan, deployment: &Deployment<'_>) {
     workload::prefill_cache(plan, &deployment.addresses());
     write(&mut router, "a");
     let port = router.owner(0);
-    let (evicted, limit) = (info(port, "evicted_keys"), counted_memory(port) + HEADROOM_BYTES);
+    let (evicted, limit) = (evicted_keys(port), counted_memory(port) + HEADROOM_BYTES);
     expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
     router.call(0, command!["FT.DROPINDEX", "words"]);
     write(&mut router, "b");
-    assert_eq!(info(port, "evicted_keys"), evicted, "indexing has evicted keys");
+    assert_eq!(evicted_keys(port), evicted, "indexing has evicted keys");
     expect_ok(port, "CONFIG SET maxmemory 0");
     router.call(0, command!["FT.DROPINDEX", "words", "DD"]);
+}
+
+fn evicted_keys(port: u16) -> u64 {
+    info(port, "evicted_keys").parse().expect("INFO has the counter")
 }
