@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_cluster::SlotSet;
-use tsubame_storage::keyspace::Keyspace;
+use tsubame_storage::keyspace::{DatabaseReset, Keyspace};
 
 use super::executor::Executor;
 use super::task::{TASK_SLICE_US, on_worker};
@@ -61,8 +61,11 @@ pub fn apply_index_reset(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
 /// Logs what a flush of database 0 means for the indexes of a cluster. Replicas and the AOF do not
 /// know which slots it has flushed.
 pub fn propagate_index_flush(server: &Server, ks: &mut Keyspace<'_>) {
-    let entries = flushed_slots(server).map(|it| server.search.catalog().flush_entries(&it));
-    if let Some(entries) = entries.filter(|it| !it.is_empty()) {
+    let Some(slots) = flushed_slots(server).filter(|it| !it.is_empty()) else { return };
+    // The cluster may have indexes although this node has none.
+    ks.effects.documents.push_reset(DatabaseReset::Flushed);
+    let entries = server.search.catalog().flush_entries(&slots);
+    if !entries.is_empty() {
         ks.effects.log.push_before_transaction(&[MERGE_COMMAND.as_bytes(), &entries.encode()]);
     }
 }
@@ -70,6 +73,7 @@ pub fn propagate_index_flush(server: &Server, ks: &mut Keyspace<'_>) {
 /// Removes all definitions with their versions, which must not reach the next cluster of this node.
 /// The caller holds the global barrier.
 pub fn forget_indexes(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
+    server.search.unsynced_flush.lock().take();
     if server.search.catalog().has_entries() {
         replace_indexes(server, Catalog::default());
         ks.stats.dirty.add(1);

@@ -258,12 +258,10 @@ fn change_everywhere(
         origin.check(server, &view, &index, true)?;
         sync::purge_everywhere(server, &index, deletion)?;
     }
-    let may_skip_scan =
-        server.is_cluster && view.iter().any(|it| it.eq_ignore_ascii_case(b"SKIPINITIALSCAN"));
     let request = Arc::new((origin, args));
     // A change is repeated if it has lost to a simultaneous one.
     for round in 0..sync::ROUNDS_MAX {
-        let (request, announced) = (request.clone(), may_skip_scan.then(rand::random));
+        let (request, announced) = (request.clone(), server.is_cluster.then(rand::random));
         announced.map_or(Ok(()), |id| sync::announce(server, id))?;
         let result = sync::on_primary(server, move |server, ks| {
             apply(server, &mut ks.with_db(db), (&request.0, &request.1.view(), announced), edit)

@@ -357,7 +357,7 @@ impl Answer {
         let targets = server.sharding().expect("this is a cluster").map().migration_targets();
         Self {
             targets: targets.iter().map(|id| id.as_bytes()[..].into()).collect(),
-            flushed: server.search.catalog().flushed_slots(index),
+            flushed: server.search.catalog().flushed_ranges(index),
             ..Self::default()
         }
     }

@@ -65,7 +65,14 @@ const MERGE: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(2),
     flags: WRITE.flags.union(Flags::NOSCRIPT),
     acl: WRITE.acl.union(Acl::ADMIN).union(Acl::DANGEROUS),
-    args: &[Arg::string("entries"), Arg::pure_token("skipinitialscan", SKIP_SCAN).optional()],
+    args: &[
+        Arg::string("entries"),
+        Arg::one_of(
+            "origin",
+            &[Arg::string("node-id").token("FROM"), Arg::pure_token("skipinitialscan", SKIP_SCAN)],
+        )
+        .optional(),
+    ],
     is_system: true,
     run: Run::Exclusive(merge),
     ..WRITE
@@ -170,10 +177,9 @@ pub(super) fn sync_while(
     }
     search.synced_map_version.store(0, Ordering::Relaxed);
     for _ in 0..ROUNDS_MAX {
-        let digest = search.catalog().digest().to_string();
-        let mut answers = ask(server, &[CATALOG.name.as_bytes(), digest.as_bytes()], is_wanted)?;
-        answers.retain(|answer| !answer.is_empty());
+        let mut answers = other_catalogs(server, is_wanted)?;
         if answers.is_empty() {
+            search.unsynced_flush.lock().take();
             search.synced_map_version.store(map.version, Ordering::Relaxed);
             return Ok(());
         }
@@ -204,14 +210,34 @@ pub(super) fn is_known_elsewhere(
     name: &[u8],
     is_wanted: &mut dyn FnMut() -> bool,
 ) -> Result<bool, CommandError> {
-    let digest = server.search.catalog().digest().to_string();
-    let answers = ask(server, &[CATALOG.name.as_bytes(), digest.as_bytes()], is_wanted)?;
+    let answers = other_catalogs(server, is_wanted)?;
     let mut catalogs = answers.iter().filter_map(|answer| Entries::decode(answer).ok());
     Ok(catalogs.any(|entries| entries.has_index(name)))
 }
 
-/// Tells the other primaries that the change with this ID will have `SKIPINITIALSCAN`. A node that has
-/// not been told must scan, because it may have missed writes that followed the change. Blocks.
+/// Returns the encoded entries of the other primaries whose catalog differs. Blocks.
+fn other_catalogs(
+    server: &Arc<Server>,
+    is_wanted: &mut dyn FnMut() -> bool,
+) -> Result<Vec<Vec<u8>>, CommandError> {
+    let digest = server.search.catalog().digest().to_string();
+    let answers = ask(server, &[CATALOG.name.as_bytes(), digest.as_bytes()], is_wanted)?;
+    // The address of a primary may now belong to a node of another cluster.
+    let entries = |answer: &Vec<u8>| match answer.split_at_checked(NodeId::LEN) {
+        Some((id, entries)) if is_known_node(server, id) => Ok(entries.to_vec()),
+        _ => Err(error("TRYAGAIN An unknown node answers at the address of a primary")),
+    };
+    answers.iter().filter(|answer| !answer.is_empty()).map(entries).collect()
+}
+
+fn is_known_node(server: &Server, id: &[u8]) -> bool {
+    let node = NodeId::parse(id).zip(server.sharding());
+    node.is_some_and(|(id, cluster)| cluster.map().address_of(&id, false).is_some())
+}
+
+/// Tells the other primaries, after a [`sync`], that a change follows. It will have this ID if it has
+/// `SKIPINITIALSCAN`. A node that has not been told must scan, because it may have missed writes that
+/// followed the change. Blocks.
 pub(super) fn announce(server: &Arc<Server>, id: u64) -> CommandResult {
     let digest = server.search.catalog().digest().to_string();
     let words = [CATALOG.name.as_bytes(), digest.as_bytes(), &id.to_le_bytes()];
@@ -321,7 +347,8 @@ fn ask(
         .unwrap_or_else(|| Err(error("TRYAGAIN The other nodes cannot be asked")))
 }
 
-/// `FT._CATALOG digest [change]`. See [`announce`] for the ID of a change.
+/// `FT._CATALOG digest [change]`. See [`announce`] for the ID of a change. The reply is the ID of this
+/// node followed by its entries, or empty if they have the digest.
 fn catalog(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_all_keys(cx, args, false)?;
     if args.len() > 2 {
@@ -331,10 +358,14 @@ fn catalog(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             announced.remove(0);
         }
         announced.push(u64::from_le_bytes(id));
+        // The change follows the flush, even if the clock of its node is behind.
+        cx.server.search.unsynced_flush.lock().take();
     }
     let catalog = Arc::clone(&cx.server.search.catalog());
     let is_same = args.at(1) == catalog.digest().to_string().as_bytes();
-    cx.reply.bulk(&if is_same { Vec::new() } else { catalog.entries().encode() });
+    let map = cx.server.sharding().filter(|_| !is_same).map(|cluster| cluster.map());
+    let answer = map.map(|map| [map.my_id().as_bytes(), &catalog.entries().encode()[..]].concat());
+    cx.reply.bulk(&answer.unwrap_or_default());
     Ok(())
 }
 
@@ -351,8 +382,7 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         2 if !cx.is_replay() => receive(cx.server, &mut cx.ks, entries)?,
         4 if args.is(2, "from") => {
             // After `CLUSTER RESET`, the previous cluster may still call this node.
-            let sender = NodeId::parse(args.at(3)).zip(cx.server.sharding());
-            if sender.is_none_or(|(id, cluster)| cluster.map().address_of(&id, false).is_none()) {
+            if !is_known_node(cx.server, args.at(3)) {
                 return Err(error("TRYAGAIN The sender is not a known node of this cluster"));
             }
             receive(cx.server, &mut cx.ks, entries)?;
@@ -379,7 +409,10 @@ fn receive(server: &Arc<Server>, ks: &mut Keyspace<'_>, mut entries: Entries) ->
     if !announced.is_empty() {
         apply_entries(server, ks, announced, true)?;
     }
-    apply_entries(server, ks, entries, false)
+    apply_entries(server, ks, entries, false)?;
+    let flush = server.search.unsynced_flush.lock().clone();
+    let records = flush.map(|it| server.search.catalog().earlier_flush_entries(&it.0, it.1));
+    records.filter(|it| !it.is_empty()).map_or(Ok(()), |it| apply_entries(server, ks, it, false))
 }
 
 fn apply_entries(

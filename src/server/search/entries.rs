@@ -136,7 +136,7 @@ impl Catalog {
     }
 
     /// Returns the ranges of slots that have been flushed since an index was last changed.
-    pub fn flushed_slots(&self, index: &Index) -> Vec<(u16, u16)> {
+    pub fn flushed_ranges(&self, index: &Index) -> Vec<(u16, u16)> {
         let key = key(INDEX, &index.name);
         let record = self.flushes.0.get(&key).filter(|record| record.0 == self.version(&key));
         record.map(|record| record.1.clone()).unwrap_or_default()
@@ -222,6 +222,14 @@ impl Catalog {
         };
         let records = self.defined_keys().filter(|_| !ranges.is_empty()).map(record);
         Entries { flushes: Flushes(records.collect()), ..Entries::default() }
+    }
+
+    /// Like [`Catalog::flush_entries`], but for an earlier flush at `time_ms`. Returns only records
+    /// that this node lacks.
+    pub fn earlier_flush_entries(&self, slots: &SlotSet, time_ms: u64) -> Entries {
+        let mut entries = self.flush_entries(slots);
+        entries.flushes.0.retain(|_, (version, _)| *version != UNVERSIONED && version.0 < time_ms);
+        self.newer(entries)
     }
 
     /// Returns the catalog after a flush of `slots`. A definition without a version may come from the

@@ -18,6 +18,7 @@ use std::thread::Thread;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
+use tsubame_base::sys::unix_ms;
 use tsubame_cluster::SlotSet;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
@@ -56,8 +57,11 @@ pub struct SearchIndexes {
     pub synced_map_version: AtomicU64,
     /// A background job compares the catalog with theirs, or deletes expired indexes.
     pub has_job: AtomicBool,
-    /// The IDs of the coming changes that have `SKIPINITIALSCAN`, oldest first.
+    /// The IDs that coming changes will have if they skip the scan, oldest first.
     pub announced: Mutex<Vec<u64>>,
+    /// The slots and the Unix time in milliseconds of the last flush, for as long as other primaries
+    /// may have older entries that this node lacks.
+    pub unsynced_flush: Mutex<Option<(SlotSet, u64)>>,
 }
 
 /// The background thread, as the workers see it.
@@ -76,7 +80,7 @@ pub struct Indexer {
 impl SearchIndexes {
     pub fn new(json: JsonType) -> Self {
         let (catalog, backlogged, maxmemory, has_group) = Default::default();
-        let (indexer, synced_map_version, has_job, announced) = Default::default();
+        let (indexer, synced_map_version, has_job, announced, unsynced_flush) = Default::default();
         Self {
             catalog,
             json,
@@ -87,6 +91,7 @@ impl SearchIndexes {
             synced_map_version,
             has_job,
             announced,
+            unsynced_flush,
         }
     }
 
@@ -150,7 +155,12 @@ impl SearchIndexes {
         self.announced.lock().clear();
         self.synced_map_version.store(0, Ordering::Relaxed);
         let catalog = match reset {
-            DatabaseReset::Flushed => self.flushed_catalog(slots),
+            DatabaseReset::Flushed => {
+                if let Some(slots) = slots.clone().filter(|it| !it.is_empty()) {
+                    *self.unsynced_flush.lock() = Some((slots, unix_ms()));
+                }
+                self.flushed_catalog(slots)
+            }
             DatabaseReset::Swapped => self.catalog().swapped(),
         };
         self.replace(store, catalog);

@@ -108,6 +108,13 @@ fn every_node_answers_like_a_single_server() {
     }
 }
 
+/// Returns the definitions of a node in the form that `FT._MERGE` takes.
+fn entries(cluster: &Cluster, node: usize) -> Vec<u8> {
+    let reply = cluster.nodes[node].client().call(&["FT._CATALOG", "0"]);
+    let Reply::Bulk(bytes) = reply else { panic!("{reply}") };
+    bytes.strip_prefix(cluster.id(node).as_bytes()).expect("the ID comes first").to_vec()
+}
+
 #[test]
 fn definitions_survive_restarts_and_reach_new_nodes() {
     let mut cluster = form(2, 2, "--appendonly yes --appendfsync always");
@@ -123,13 +130,13 @@ fn definitions_survive_restarts_and_reach_new_nodes() {
     wait_until("the rewrite ends", || {
         cluster.call(1, "INFO").contains("aof_rewrite_in_progress:0")
     });
-    let catalog = cluster.call(0, "FT._CATALOG 0");
+    let catalog = entries(&cluster, 0);
     for node in [1, 0] {
         cluster.nodes[node].kill();
         assert!(cluster.call(1 - node, "FT.CREATE new SCHEMA g TAG").starts_with("-TRYAGAIN"));
         assert!(cluster.call(1 - node, "FT.SEARCH i *").starts_with('-'));
         cluster.start_again(node);
-        assert_eq!(cluster.call(node, "FT._CATALOG 0"), catalog);
+        assert_eq!(entries(&cluster, node), catalog);
     }
     let new = cluster.add_node();
     (0..=new).for_each(|node| cluster.wait_for_info(node, "state", "ok"));
@@ -198,15 +205,20 @@ fn move_slot(cluster: &Cluster, from: usize, to: usize) {
     for node in 0..cluster.nodes.len() {
         cluster.wait_for_reply(node, "EXISTS b", if node == to { ":" } else { &moved });
     }
-    cluster.wait_for_reply(to, "FT._LIST", "[+i]");
+}
+
+/// Adds a primary without slots, and waits until all nodes know each other.
+fn add_primary(cluster: &mut Cluster) -> usize {
+    let new = cluster.add_node();
+    (0..=new).for_each(|node| cluster.wait_for_info(node, "known_nodes", &(new + 1).to_string()));
+    cluster.wait_for_info(new, "state", "ok");
+    new
 }
 
 #[test]
 fn definitions_stay_until_every_slot_has_been_flushed() {
     let mut cluster = form(2, 2, "--cluster-allow-replica-migration no");
-    let new = cluster.add_node();
-    (0..=new).for_each(|node| cluster.wait_for_info(node, "known_nodes", "3"));
-    cluster.wait_for_info(new, "state", "ok");
+    let new = add_primary(&mut cluster);
     let lists = || [0, 1, new].map(|node| cluster.call(node, "FT._LIST"));
     // A slot escapes the flushes, although every node gets one.
     run(&mut cluster.nodes[new].client(), &[CREATE, "FLUSHALL"]);
@@ -220,6 +232,38 @@ fn definitions_stay_until_every_slot_has_been_flushed() {
     move_slot(&cluster, 1, new);
     assert_eq!(cluster.call(new, "FLUSHDB"), "+OK");
     assert_eq!(lists(), ["[]"; 3]);
+}
+
+#[test]
+fn flush_counts_for_the_definitions_that_a_new_primary_has_not_received() {
+    for (flushed, first, expected) in
+        [(&[2][..], 0, "[+i]"), (&[2], 2, "[+i]"), (&[0, 1, 2], 1, "[]")]
+    {
+        let mut cluster = form(2, 2, "");
+        let temporary = "FT.CREATE t TEMPORARY 1000 SCHEMA g TAG";
+        run(&mut cluster.nodes[0].client(), &[CREATE, temporary, "FT.ALIASADD a t"]);
+        let new = add_primary(&mut cluster);
+        assert_eq!(cluster.call(new, "ACL SETUSER default -ft._merge"), "+OK");
+        move_slot(&cluster, 0, new);
+        assert!(cluster.call(new, "INFO search").contains("of_indexes:0"));
+        flushed.iter().for_each(|node| assert_eq!(cluster.call(*node, "FLUSHALL"), "+OK"));
+        assert_eq!(cluster.call(new, "ACL SETUSER default +ft._merge"), "+OK");
+        for node in [first, 0, 1, new] {
+            assert_eq!(cluster.call(node, "FT._LIST"), expected, "node {node} after {flushed:?}");
+        }
+    }
+}
+
+#[test]
+fn flush_does_not_count_for_a_later_definition_from_a_slow_clock() {
+    let (elsewhere, cluster) = (form(1, 1, ""), form(2, 2, ""));
+    run(&mut elsewhere.nodes[0].client(), &["FT.CREATE t TEMPORARY 1000 SCHEMA g TAG"]);
+    let older = entries(&elsewhere, 0);
+    // Only the failed change on the other node tells node 0 that it lacks nothing.
+    assert_eq!(cluster.call(0, "FLUSHALL"), "+OK");
+    assert!(cluster.call(1, "FT.DROPINDEX missing").starts_with('-'));
+    cluster.nodes[0].client().call(&[&b"FT._MERGE"[..], &older]);
+    assert_eq!(cluster.call(1, "FT._LIST"), "[+t]");
 }
 
 #[test]
@@ -237,7 +281,8 @@ fn flushes_add_up_across_a_restart_and_a_failover() {
     });
     cluster.start_again(1);
     cluster.wait_for_reply(3, "CLUSTER FAILOVER TAKEOVER", "+OK");
-    (1..4).for_each(|node| cluster.wait_for_reply(node, "FT._LIST", "[+i]"));
+    // A query succeeds once its node knows of the takeover.
+    (1..4).for_each(|node| cluster.wait_for_reply(node, "FT.SEARCH a *", "[:0]"));
     assert_eq!(cluster.call(2, "FLUSHALL"), "+OK");
     for node in 1..4 {
         assert_eq!(["FT._LIST", "FT.DICTDUMP d"].map(|line| cluster.call(node, line)), ["[]"; 2]);
@@ -293,6 +338,21 @@ fn reset_node_refuses_the_definitions_of_its_previous_cluster() {
     let cluster = form(2, 2, "");
     run(&mut cluster.nodes[0].client(), &[CREATE, "CLUSTER RESET"]);
     assert_eq!([1, 0].map(|node| cluster.call(node, "FT._LIST")), ["[+i]", "[]"]);
+}
+
+#[test]
+fn cluster_takes_no_definitions_from_another_node_at_the_address_of_a_primary() {
+    let cluster = form(2, 2, "");
+    let (client, other) = (&mut cluster.nodes[0].client(), &mut cluster.nodes[1].client());
+    run(client, &[CREATE]);
+    // The command runs before node 0 can notice the new ID.
+    cluster.nodes[0].while_stopped(|| {
+        client.send(&["FT._LIST"]).expect("the connection is open");
+        run(other, &["CLUSTER RESET HARD", "CLUSTER ADDSLOTSRANGE 0 16383"]);
+        cluster.wait_for_info(1, "state", "ok");
+        run(other, &[CREATE, "FT.DROPINDEX i"]);
+    });
+    assert_eq!(client.read().expect("a reply").to_string(), "[+i]");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::view::Keyspace;
 /// The only database that search indexes cover.
 pub const SEARCH_DB: u16 = 0;
 
-/// The changes to [`SEARCH_DB`] that the indexes have not received. Empty unless
+/// The changes to [`SEARCH_DB`] that the indexes have not received. The keyspace records them only if
 /// [`Store::has_search_indexes`](super::Store::has_search_indexes) is set.
 #[derive(Debug, Default)]
 pub struct ChangedDocuments {
@@ -52,6 +52,10 @@ impl ChangedDocuments {
             self.keys.push(name);
             self.has_any = true;
         }
+    }
+
+    pub fn push_reset(&mut self, reset: DatabaseReset) {
+        (self.reset, self.has_any) = (self.reset.max(Some(reset)), true);
     }
 
     /// Hides the names so far from a new index, whose ID this is.
@@ -116,8 +120,7 @@ impl Keyspace<'_> {
 
     pub(super) fn record_database_reset(&mut self, reset: DatabaseReset) {
         if self.store.has_search_indexes() {
-            let documents = &mut self.effects.documents;
-            (documents.reset, documents.has_any) = (documents.reset.max(Some(reset)), true);
+            self.effects.documents.push_reset(reset);
         }
     }
 }
