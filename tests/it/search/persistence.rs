@@ -4,6 +4,7 @@ use super::{CREATE, index_info, keys, query, run, start};
 use crate::backup::Storage;
 use crate::support::commands::{assert_replies, call, info};
 use crate::support::{Client, DEMOTE_ALL, Reply, encode, wait_until};
+use crate::tools::cluster::terminate;
 use crate::tools::import;
 
 /// The added field has the name of an option of the field before it.
@@ -104,6 +105,22 @@ fn import_creates_the_indexes_of_its_source() {
         call(&mut server.client(), "FT.INFO json").split("+num_docs").next().map(str::to_owned)
     });
     assert_eq!(actual, expected);
+}
+
+#[test]
+fn import_removes_the_definitions_that_its_source_drops_meanwhile() {
+    let (source, target) = (start(&[]), start(&[]));
+    let create = |name| format!("FT.CREATE {name} SCHEMA g TAG");
+    let (from, to) = (&mut source.client(), &mut target.client());
+    run(from, &[&create("kept"), &create("dropped"), "FT.ALIASADD a kept", "HSET d g x"]);
+    run(to, &[&create("own")]);
+    let tool = import::follow(&target, &source, "");
+    run(to, &["FT.INFO dropped", "FT.INFO a"]);
+    run(from, &["FT.DROPINDEX dropped", "FT.ALIASDEL a"]);
+    let report = terminate(tool);
+    assert!(report["error"].is_null(), "{report:#}");
+    assert_eq!(["FT._LIST", "DBSIZE"].map(|line| call(to, line)), ["[+kept, +own]", ":1"]);
+    assert!(call(to, "FT.INFO a").starts_with('-'));
 }
 
 /// A graph that is built again differs, because the scan finds the keys in another order.

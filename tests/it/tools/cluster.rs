@@ -54,7 +54,7 @@ pub(crate) fn finish(tool: Child) -> Value {
     report
 }
 
-pub(super) fn terminate(tool: Child) -> Value {
+pub(crate) fn terminate(tool: Child) -> Value {
     let pid = Pid::from_raw(tool.id() as i32).expect("a process ID");
     kill_process(pid, Signal::TERM).expect("the signal is sent");
     finish(tool)

@@ -145,20 +145,38 @@ pub(crate) async fn check_timers(node: &Node) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Creates the indexes of the source on the target, in place of those with the same names.
+/// The indexes that an import has copied, with their aliases.
+pub(super) type Copied = BTreeMap<Bytes, Vec<Bytes>>;
+
+/// Creates the indexes of the source on the target, in place of those with the same names. Removes the
+/// indexes and aliases of `earlier` that the source no longer has.
 pub(super) async fn copy(
     source: &Deployment,
     target: &Deployment,
+    earlier: Copied,
     losses: &Losses<'_>,
-) -> Result<()> {
+) -> Result<Copied> {
     let (indexes, node) = (read(source, losses).await?, &target.primaries[0]);
-    let existing =
-        if indexes.is_empty() { Vec::new() } else { list(node).await?.unwrap_or_default() };
+    if indexes.is_empty() && earlier.is_empty() {
+        return Ok(earlier);
+    }
+    let existing = list(node).await?.unwrap_or_default();
+    for (name, aliases) in earlier.iter().filter(|it| existing.contains(it.0)) {
+        let Some(index) = indexes.get(name) else {
+            drop_index(node, name).await?;
+            continue;
+        };
+        for alias in aliases.iter().filter(|alias| !index.aliases.contains(alias)) {
+            if read_index(node, name).await?.is_some_and(|own| own.aliases.contains(alias)) {
+                call::<()>(node, "FT.ALIASDEL", [alias]).await?;
+            }
+        }
+    }
     for (name, index) in &indexes {
         let own = if existing.contains(name) { read_index(node, name).await? } else { None };
         if own.as_ref().is_none_or(|own| own.definition != index.definition) {
             if existing.contains(name) {
-                call::<()>(node, "FT.DROPINDEX", [name, &"_FORCEKEEPDOCS".into()]).await?;
+                drop_index(node, name).await?;
             }
             call::<()>(node, "FT.CREATE", [name].into_iter().chain(&index.definition)).await?;
         }
@@ -176,7 +194,11 @@ pub(super) async fn copy(
                 .await?;
         }
     }
-    Ok(())
+    Ok(indexes.into_iter().map(|(name, index)| (name, index.aliases)).collect())
+}
+
+async fn drop_index(node: &Node, name: &Bytes) -> Result<()> {
+    call(node, "FT.DROPINDEX", [name, &"_FORCEKEEPDOCS".into()]).await
 }
 
 /// Waits until no index of the target is scanning its keys.

@@ -47,6 +47,7 @@ pub(super) struct Transfer<'a> {
     verified: Cell<u64>,
     /// A key has been in [`State::Replaced`] since the last pass began.
     has_skipped_keys: Cell<bool>,
+    indexes: Cell<indexes::Copied>,
     /// The source has changed without a notification.
     has_missed_changes: bool,
 }
@@ -83,6 +84,7 @@ impl<'a> Transfer<'a> {
             target_calls: BTreeMap::new(),
             verified: Cell::new(0),
             has_skipped_keys: Cell::new(false),
+            indexes: Cell::default(),
             has_missed_changes: false,
         }
     }
@@ -220,7 +222,7 @@ impl<'a> Transfer<'a> {
     async fn complete(&self, before: &Activity) -> Result<bool> {
         let source = &self.source.deployment;
         functions::copy(source, self.target, self.args.replace, self.losses).await?;
-        indexes::copy(source, self.target, self.losses).await?;
+        self.copy_indexes().await?;
         tokio::time::sleep(QUIET_TIME.saturating_sub(before.time.elapsed())).await;
         let now = self.activity().await?;
         if now.is_blind() {
@@ -228,6 +230,12 @@ impl<'a> Transfer<'a> {
             self.session.report.warn(warning.to_owned());
         }
         Ok(!now.since(before, self.commands).has_writes && !self.has_skipped_keys.get())
+    }
+
+    async fn copy_indexes(&self) -> Result<()> {
+        let (source, earlier) = (&self.source.deployment, self.indexes.take());
+        self.indexes.set(indexes::copy(source, self.target, earlier, self.losses).await?);
+        Ok(())
     }
 
     /// Makes a pass over all keys. Returns the activity before it.
@@ -238,7 +246,7 @@ impl<'a> Transfer<'a> {
             return Err(Error::Other("the target is no longer empty".to_owned()));
         }
         // The indexes are then ready together with the keys.
-        indexes::copy(&self.source.deployment, self.target, self.losses).await?;
+        self.copy_indexes().await?;
         self.linked_series.take();
         self.has_skipped_keys.set(false);
         self.pipeline(async |jobs| {

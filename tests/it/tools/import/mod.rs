@@ -59,7 +59,7 @@ fn failed(report: Value, cause: &str) -> Value {
 
 /// Starts the tool with `--follow`, and waits until it has copied all keys.
 #[track_caller]
-fn follow(target: &Server, source: &Server, options: &str) -> Child {
+pub(crate) fn follow(target: &Server, source: &Server, options: &str) -> Child {
     let mut tool = spawn(target, source, &format!("--follow {options}"));
     expect_prompt(&mut tool, "in sync");
     tool
