@@ -194,7 +194,7 @@ impl Executor {
             }
             // The first shard may have been scanned only in part.
             if demoter.revolution.finished_shards > shard_count
-                && finish_revolution(tiering, &mut demoter.revolution, max, used_bytes)
+                && finish_revolution(tiering, &mut demoter.revolution, max, used_bytes, self.now_ms)
             {
                 break false;
             }
@@ -310,9 +310,10 @@ fn finish_revolution(
     revolution: &mut Revolution,
     max: u64,
     used_bytes: u64,
+    now_ms: u64,
 ) -> bool {
     let Revolution { start_bytes, eligible_bytes, demoted_bytes, has_skipped, .. } = *revolution;
-    revolution.immovable.sort();
+    revolution.immovable.finish(&tiering.immovable.lock(), now_ms);
     *tiering.immovable.lock() = std::mem::take(&mut revolution.immovable);
     let is_exhausted = eligible_bytes <= max / EXHAUSTED_DIVISOR
         && !has_skipped

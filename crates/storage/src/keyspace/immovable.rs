@@ -16,6 +16,10 @@ const CANDIDATES_MAX: usize = 4096;
 /// move. A single large value in use is probably what the server is for.
 const IN_USE_DIVISOR: u64 = 4;
 
+/// A larger value that is accessed again stays in use for this long. A revolution of the scan can be
+/// much shorter than the interval between its accesses.
+const IN_USE_MS: u64 = 2000;
+
 /// A value that cannot move.
 #[derive(Debug, Clone, Copy)]
 pub struct ImmovableValue {
@@ -34,8 +38,10 @@ pub struct ImmovableValues {
     /// The number of cold keys, and the size of their records.
     cold_keys: u64,
     cold_bytes: u64,
-    /// After [`ImmovableValues::sort`], the policy evicts the last one first.
+    /// After [`ImmovableValues::finish`], the policy evicts the last one first.
     candidates: Vec<ImmovableValue>,
+    /// The key hashes of the values above [`IN_USE_DIVISOR`], and until when each is in use.
+    large: Vec<(u64, u64)>,
 }
 
 impl ImmovableValues {
@@ -59,8 +65,23 @@ impl ImmovableValues {
         self.cold_bytes += record_bytes as u64;
     }
 
+    /// Ends a revolution at the Unix time `now_ms`. `previous` is the result of the one before.
+    pub fn finish(&mut self, previous: &Self, now_ms: u64) {
+        self.candidates.retain(|value| {
+            if value.bytes <= self.bytes / IN_USE_DIVISOR {
+                return true;
+            }
+            let known = previous.large.iter().find(|it| it.0 == value.candidate.hash);
+            let until_ms =
+                known.map_or(0, |it| if value.is_idle { it.1 } else { now_ms + IN_USE_MS });
+            self.large.push((value.candidate.hash, until_ms));
+            value.is_idle && until_ms <= now_ms
+        });
+        self.sort();
+    }
+
     /// Orders the candidates, and keeps only the best ones.
-    pub fn sort(&mut self) {
+    fn sort(&mut self) {
         self.candidates
             .sort_unstable_by_key(|value| (value.is_idle, value.candidate.score, value.bytes));
         self.candidates.drain(..self.candidates.len().saturating_sub(CANDIDATES_MAX));
@@ -70,9 +91,6 @@ impl ImmovableValues {
     /// idle unless `takes_used` is set.
     pub fn take(&mut self, cold_keys: u64, takes_used: bool) -> Option<ImmovableValue> {
         let bytes_max = cold_keys.saturating_mul(self.cold_bytes.checked_div(self.cold_keys)?);
-        let is_protected =
-            |it: &mut ImmovableValue| !it.is_idle && it.bytes > self.bytes / IN_USE_DIVISOR;
-        while self.candidates.pop_if(is_protected).is_some() {}
         let mut value =
             self.candidates.pop_if(|it| it.bytes <= bytes_max && (it.is_idle || takes_used))?;
         if !value.is_idle {
@@ -85,5 +103,32 @@ impl ImmovableValues {
     /// Puts back the value that was taken last.
     pub fn put_back(&mut self, value: ImmovableValue) {
         self.candidates.push(value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether a single value may be evicted after each revolution. That has a time, and
+    /// finds the value idle or not.
+    fn evictable<const N: usize>(revolutions: [(u64, bool); N]) -> [bool; N] {
+        let (mut last, bytes) = (ImmovableValues::default(), 1000);
+        revolutions.map(|(now_ms, is_idle)| {
+            let candidate = EvictionCandidate { score: 1, db: 0, slot: 0, hash: 7 };
+            let candidates = vec![ImmovableValue { candidate, bytes, is_idle }];
+            let mut next = ImmovableValues { bytes, candidates, ..ImmovableValues::default() };
+            next.add_cold_key(100);
+            next.finish(&last, now_ms);
+            last = next;
+            last.take(10, true).is_some()
+        })
+    }
+
+    #[test]
+    fn large_value_is_in_use_between_its_accesses() {
+        assert_eq!(evictable([(1, false), (2, true)]), [false, true]);
+        let revolutions = [(1, false), (2, false), (3, true), (4, true), (2 + IN_USE_MS, true)];
+        assert_eq!(evictable(revolutions), [false, false, false, false, true]);
     }
 }
