@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, unix_ms};
 use tsubame_cluster::SlotSet;
 use tsubame_storage::keyspace::{DatabaseReset, Keyspace};
 
@@ -53,7 +53,14 @@ pub fn replace_indexes(server: &Arc<Server>, catalog: Catalog) {
 /// can no longer be rolled back.
 pub fn apply_index_reset(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
     if let Some(reset) = ks.effects.documents.reset.take() {
-        server.search.reset(ks.store, reset, flushed_slots(server));
+        let slots = flushed_slots(server);
+        let has_peers = server.sharding().is_some_and(|it| it.map().has_other_nodes());
+        if reset == DatabaseReset::Flushed
+            && let Some(slots) = slots.as_ref().filter(|it| has_peers && !it.is_empty())
+        {
+            *server.search.unsynced_flush.lock() = Some((slots.clone(), unix_ms()));
+        }
+        server.search.reset(ks.store, reset, slots);
         wake_indexer(server);
     }
 }

@@ -221,6 +221,10 @@ impl SlotMap {
         self.owners.iter().any(|owner| *owner != NO_OWNER)
     }
 
+    pub fn has_other_nodes(&self) -> bool {
+        self.nodes.len() > 1
+    }
+
     pub fn my_id(&self) -> &NodeId {
         &self.nodes[self.myself as usize].id
     }

@@ -21,8 +21,8 @@ use super::shards::disjoint_union;
 use super::{INDEX, READ, check_access, error};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
 use crate::dispatch::{
-    Executor, Pool, Restrictions, apply_index_reset, forget_indexes, replace_indexes,
-    spawn_on_pool, under_barrier,
+    Executor, Pool, Restrictions, apply_index_reset, flushed_slots, forget_indexes,
+    replace_indexes, spawn_on_pool, under_barrier,
 };
 use crate::migration::query_other_primaries;
 use crate::server::search::{Catalog, CatalogError, Entries, Index, MERGE_COMMAND};
@@ -34,6 +34,11 @@ pub(super) const ROUNDS_MAX: usize = 8;
 /// How long a change waits for the end of a pause, such as that of a slot migration.
 const PAUSE_WAIT: Duration = Duration::from_secs(5);
 
+/// How long a node without slots waits until the primaries have learned of it.
+const JOIN_WAIT: Duration = Duration::from_secs(5);
+
+const UNKNOWN_SENDER: &str = "The sender is not a known node of this cluster";
+
 /// After a longer interval, the server has been stalled.
 const CRON_INTERVAL_MAX_MS: u64 = 2000;
 
@@ -44,6 +49,8 @@ const SKIP_SCAN: &str = "SKIPINITIALSCAN";
 
 const INTERNAL: Flags = Flags::NOSCRIPT.union(Flags::NO_MULTI);
 
+const SENDER: Arg = Arg::string("node-id").token("FROM");
+
 static CATALOG: CommandSpec = CommandSpec {
     name: "ft._catalog",
     summary: "Internal command that returns the search definitions of a node, unless they have a digest.",
@@ -51,7 +58,7 @@ static CATALOG: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(2),
     flags: READ.flags.union(INTERNAL),
     acl: READ.acl.union(Acl::ADMIN),
-    args: &[Arg::string("digest"), Arg::string("change").optional()],
+    args: &[Arg::string("digest"), SENDER.optional(), Arg::string("change").optional()],
     tips: &["nondeterministic_output"],
     is_system: true,
     run: Run::Local(catalog),
@@ -67,11 +74,7 @@ const MERGE: CommandSpec = CommandSpec {
     acl: WRITE.acl.union(Acl::ADMIN).union(Acl::DANGEROUS),
     args: &[
         Arg::string("entries"),
-        Arg::one_of(
-            "origin",
-            &[Arg::string("node-id").token("FROM"), Arg::pure_token("skipinitialscan", SKIP_SCAN)],
-        )
-        .optional(),
+        Arg::one_of("origin", &[SENDER, Arg::pure_token("skipinitialscan", SKIP_SCAN)]).optional(),
     ],
     is_system: true,
     run: Run::Exclusive(merge),
@@ -177,7 +180,7 @@ pub(super) fn sync_while(
     }
     search.synced_map_version.store(0, Ordering::Relaxed);
     for _ in 0..ROUNDS_MAX {
-        let mut answers = other_catalogs(server, is_wanted)?;
+        let mut answers = other_catalogs(server, None, is_wanted)?;
         if answers.is_empty() {
             search.unsynced_flush.lock().take();
             search.synced_map_version.store(map.version, Ordering::Relaxed);
@@ -210,38 +213,47 @@ pub(super) fn is_known_elsewhere(
     name: &[u8],
     is_wanted: &mut dyn FnMut() -> bool,
 ) -> Result<bool, CommandError> {
-    let answers = other_catalogs(server, is_wanted)?;
+    let answers = other_catalogs(server, None, is_wanted)?;
     let mut catalogs = answers.iter().filter_map(|answer| Entries::decode(answer).ok());
     Ok(catalogs.any(|entries| entries.has_index(name)))
 }
 
-/// Returns the encoded entries of the other primaries whose catalog differs. Blocks.
+/// Returns the encoded entries of the other primaries whose catalog differs. See [`announce`] for
+/// `change`. Blocks.
 fn other_catalogs(
     server: &Arc<Server>,
+    change: Option<u64>,
     is_wanted: &mut dyn FnMut() -> bool,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
-    let digest = server.search.catalog().digest().to_string();
-    let answers = ask(server, &[CATALOG.name.as_bytes(), digest.as_bytes()], is_wanted)?;
-    // The address of a primary may now belong to a node of another cluster.
-    let entries = |answer: &Vec<u8>| match answer.split_at_checked(NodeId::LEN) {
-        Some((id, entries)) if is_known_node(server, id) => Ok(entries.to_vec()),
-        _ => Err(error("TRYAGAIN An unknown node answers at the address of a primary")),
-    };
-    answers.iter().filter(|answer| !answer.is_empty()).map(entries).collect()
-}
-
-fn is_known_node(server: &Server, id: &[u8]) -> bool {
-    let node = NodeId::parse(id).zip(server.sharding());
-    node.is_some_and(|(id, cluster)| cluster.map().address_of(&id, false).is_some())
+    let Some(map) = server.sharding().map(|it| it.map()) else { return Ok(Vec::new()) };
+    let (digest, change) =
+        (server.search.catalog().digest().to_string(), change.map(u64::to_le_bytes));
+    let mut words =
+        vec![CATALOG.name.as_bytes(), digest.as_bytes(), b"FROM", map.my_id().as_bytes()];
+    words.extend(change.as_ref().map(|it| &it[..]));
+    let started = Instant::now();
+    loop {
+        match ask(server, &words, is_wanted) {
+            Err(cause)
+                if cause.to_string().contains(UNKNOWN_SENDER)
+                    && map.owned_slots().is_empty()
+                    && started.elapsed() < JOIN_WAIT
+                    && is_wanted() =>
+            {
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            answers => {
+                return answers.map(|it| it.into_iter().filter(|it| !it.is_empty()).collect());
+            }
+        }
+    }
 }
 
 /// Tells the other primaries, after a [`sync`], that a change follows. It will have this ID if it has
 /// `SKIPINITIALSCAN`. A node that has not been told must scan, because it may have missed writes that
 /// followed the change. Blocks.
 pub(super) fn announce(server: &Arc<Server>, id: u64) -> CommandResult {
-    let digest = server.search.catalog().digest().to_string();
-    let words = [CATALOG.name.as_bytes(), digest.as_bytes(), &id.to_le_bytes()];
-    ask(server, &words, &mut || !server.is_stopping()).map(drop)
+    other_catalogs(server, Some(id), &mut || !server.is_stopping()).map(drop)
 }
 
 /// Deletes the documents of an index on all primaries, for [`Deletion::Idle`] only if it has expired
@@ -347,12 +359,16 @@ fn ask(
         .unwrap_or_else(|| Err(error("TRYAGAIN The other nodes cannot be asked")))
 }
 
-/// `FT._CATALOG digest [change]`. See [`announce`] for the ID of a change. The reply is the ID of this
-/// node followed by its entries, or empty if they have the digest.
+/// `FT._CATALOG digest [FROM node-id [change]]`. See [`announce`] for the ID of a change.
 fn catalog(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_all_keys(cx, args, false)?;
-    if args.len() > 2 {
-        let id = args.at(2).try_into().map_err(|_| CommandError::Syntax)?;
+    match args.len() {
+        2 => {}
+        4 | 5 if args.is(2, "from") => check_sender(cx.server, args.at(3))?,
+        _ => return Err(CommandError::Syntax),
+    }
+    if args.len() == 5 {
+        let id = args.at(4).try_into().map_err(|_| CommandError::Syntax)?;
         let mut announced = cx.server.search.announced.lock();
         if announced.len() == ANNOUNCEMENTS_MAX {
             announced.remove(0);
@@ -363,9 +379,7 @@ fn catalog(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let catalog = Arc::clone(&cx.server.search.catalog());
     let is_same = args.at(1) == catalog.digest().to_string().as_bytes();
-    let map = cx.server.sharding().filter(|_| !is_same).map(|cluster| cluster.map());
-    let answer = map.map(|map| [map.my_id().as_bytes(), &catalog.entries().encode()[..]].concat());
-    cx.reply.bulk(&answer.unwrap_or_default());
+    cx.reply.bulk(&if is_same { Vec::new() } else { catalog.entries().encode() });
     Ok(())
 }
 
@@ -381,10 +395,7 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     match args.len() {
         2 if !cx.is_replay() => receive(cx.server, &mut cx.ks, entries)?,
         4 if args.is(2, "from") => {
-            // After `CLUSTER RESET`, the previous cluster may still call this node.
-            if !is_known_node(cx.server, args.at(3)) {
-                return Err(error("TRYAGAIN The sender is not a known node of this cluster"));
-            }
+            check_sender(cx.server, args.at(3))?;
             receive(cx.server, &mut cx.ks, entries)?;
         }
         2 => apply_entries(cx.server, &mut cx.ks, entries, false)?,
@@ -411,8 +422,11 @@ fn receive(server: &Arc<Server>, ks: &mut Keyspace<'_>, mut entries: Entries) ->
     }
     apply_entries(server, ks, entries, false)?;
     let flush = server.search.unsynced_flush.lock().clone();
-    let records = flush.map(|it| server.search.catalog().earlier_flush_entries(&it.0, it.1));
-    records.filter(|it| !it.is_empty()).map_or(Ok(()), |it| apply_entries(server, ks, it, false))
+    let Some(((flushed, time_ms), owned)) = flush.zip(flushed_slots(server)) else { return Ok(()) };
+    // The node may have owned the other slots in another cluster.
+    let slots = flushed.iter().filter(|slot| owned.contains(*slot)).collect();
+    let records = server.search.catalog().earlier_flush_entries(&slots, time_ms);
+    if records.is_empty() { Ok(()) } else { apply_entries(server, ks, records, false) }
 }
 
 fn apply_entries(
@@ -466,6 +480,15 @@ fn purge_own(
         delete_documents(server, ks, (&index, false), deletion, &|slot| slots.contains(slot));
     ks.effects.log.skip_multi = false;
     result.map(|()| slots)
+}
+
+/// Another cluster may call this node after `CLUSTER RESET`, or because it has reused an address.
+fn check_sender(server: &Server, id: &[u8]) -> CommandResult {
+    let sender = NodeId::parse(id).zip(server.sharding());
+    match sender.and_then(|(id, cluster)| cluster.map().address_of(&id, false)) {
+        Some(_) => Ok(()),
+        None => Err(error(format_args!("TRYAGAIN {UNKNOWN_SENDER}"))),
+    }
 }
 
 /// These commands concern every index.

@@ -18,7 +18,6 @@ use std::thread::Thread;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use tsubame_base::sys::unix_ms;
 use tsubame_cluster::SlotSet;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
@@ -155,12 +154,7 @@ impl SearchIndexes {
         self.announced.lock().clear();
         self.synced_map_version.store(0, Ordering::Relaxed);
         let catalog = match reset {
-            DatabaseReset::Flushed => {
-                if let Some(slots) = slots.clone().filter(|it| !it.is_empty()) {
-                    *self.unsynced_flush.lock() = Some((slots, unix_ms()));
-                }
-                self.flushed_catalog(slots)
-            }
+            DatabaseReset::Flushed => self.flushed_catalog(slots),
             DatabaseReset::Swapped => self.catalog().swapped(),
         };
         self.replace(store, catalog);

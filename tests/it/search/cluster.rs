@@ -112,7 +112,7 @@ fn every_node_answers_like_a_single_server() {
 fn entries(cluster: &Cluster, node: usize) -> Vec<u8> {
     let reply = cluster.nodes[node].client().call(&["FT._CATALOG", "0"]);
     let Reply::Bulk(bytes) = reply else { panic!("{reply}") };
-    bytes.strip_prefix(cluster.id(node).as_bytes()).expect("the ID comes first").to_vec()
+    bytes
 }
 
 #[test]
@@ -334,6 +334,19 @@ fn node_brings_no_definitions_or_deletions_to_its_next_cluster() {
 }
 
 #[test]
+fn flush_does_not_count_in_the_next_cluster_of_its_node() {
+    for nodes in [1, 2] {
+        let (old, new) = (form(1, nodes, ""), form(1, 1, ""));
+        run(&mut new.nodes[0].client(), &[CREATE, "FT.CREATE t TEMPORARY 1000 SCHEMA g TAG"]);
+        let client = &mut old.nodes[0].client();
+        run(client, &["FLUSHALL", "CLUSTER FLUSHSLOTS"]);
+        run(client, &[&format!("CLUSTER MEET 127.0.0.1 {}", new.nodes[0].port)]);
+        old.wait_for_info(0, "state", "ok");
+        assert_eq!([&old, &new].map(|cluster| cluster.call(0, "FT._LIST")), ["[+i, +t]"; 2]);
+    }
+}
+
+#[test]
 fn reset_node_refuses_the_definitions_of_its_previous_cluster() {
     let cluster = form(2, 2, "");
     run(&mut cluster.nodes[0].client(), &[CREATE, "CLUSTER RESET"]);
@@ -342,17 +355,19 @@ fn reset_node_refuses_the_definitions_of_its_previous_cluster() {
 
 #[test]
 fn cluster_takes_no_definitions_from_another_node_at_the_address_of_a_primary() {
-    let cluster = form(2, 2, "");
-    let (client, other) = (&mut cluster.nodes[0].client(), &mut cluster.nodes[1].client());
-    run(client, &[CREATE]);
-    // The command runs before node 0 can notice the new ID.
-    cluster.nodes[0].while_stopped(|| {
-        client.send(&["FT._LIST"]).expect("the connection is open");
-        run(other, &["CLUSTER RESET HARD", "CLUSTER ADDSLOTSRANGE 0 16383"]);
-        cluster.wait_for_info(1, "state", "ok");
-        run(other, &[CREATE, "FT.DROPINDEX i"]);
-    });
-    assert_eq!(client.read().expect("a reply").to_string(), "[+i]");
+    for reset in ["CLUSTER RESET HARD", "CLUSTER RESET SOFT"] {
+        let cluster = form(2, 2, "");
+        let (client, other) = (&mut cluster.nodes[0].client(), &mut cluster.nodes[1].client());
+        run(client, &[CREATE]);
+        // The command runs before node 0 can notice the reset.
+        cluster.nodes[0].while_stopped(|| {
+            client.send(&["FT._LIST"]).expect("the connection is open");
+            run(other, &[reset, "CLUSTER ADDSLOTSRANGE 0 16383"]);
+            cluster.wait_for_info(1, "state", "ok");
+            run(other, &[CREATE, "FT.DROPINDEX i"]);
+        });
+        assert_eq!(client.read().expect("a reply").to_string(), "[+i]", "{reset}");
+    }
 }
 
 #[test]

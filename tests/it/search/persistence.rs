@@ -113,14 +113,27 @@ fn import_removes_the_definitions_that_its_source_drops_meanwhile() {
     let create = |name| format!("FT.CREATE {name} SCHEMA g TAG");
     let (from, to) = (&mut source.client(), &mut target.client());
     run(from, &[&create("kept"), &create("dropped"), "FT.ALIASADD a kept", "HSET d g x"]);
+    run(from, &[&create("renewed"), "FT.SYNUPDATE renewed 1 a b"]);
     run(to, &[&create("own")]);
     let tool = import::follow(&target, &source, "");
     run(to, &["FT.INFO dropped", "FT.INFO a"]);
-    run(from, &["FT.DROPINDEX dropped", "FT.ALIASDEL a"]);
+    run(
+        from,
+        &["FT.DROPINDEX dropped", "FT.ALIASDEL a", "FT.DROPINDEX renewed", &create("renewed")],
+    );
     let report = terminate(tool);
     assert!(report["error"].is_null(), "{report:#}");
-    assert_eq!(["FT._LIST", "DBSIZE"].map(|line| call(to, line)), ["[+kept, +own]", ":1"]);
+    assert_eq!(
+        ["FT._LIST", "DBSIZE"].map(|line| call(to, line)),
+        ["[+kept, +own, +renewed]", ":1"]
+    );
     assert!(call(to, "FT.INFO a").starts_with('-'));
+    assert_eq!(call(to, "FT.SYNDUMP renewed"), "[]");
+
+    let tool = import::follow(&target, &source, "--replace --accept-losses");
+    run(from, &["ACL SETUSER default -ft.info"]);
+    terminate(tool);
+    assert_eq!(call(to, "FT._LIST"), "[+kept, +own, +renewed]");
 }
 
 /// A graph that is built again differs, because the scan finds the keys in another order.

@@ -50,7 +50,7 @@ const FIELD_FLAGS: [&str; 8] = [
 
 type Items = HashMap<String, Value>;
 
-struct Index {
+pub(super) struct Index {
     /// The words that follow the name in `FT.CREATE`.
     definition: Vec<Bytes>,
     /// A copy is permanent, because the queries on the source would not keep it alive.
@@ -145,11 +145,11 @@ pub(crate) async fn check_timers(node: &Node) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// The indexes that an import has copied, with their aliases.
-pub(super) type Copied = BTreeMap<Bytes, Vec<Bytes>>;
+/// The indexes that an import has copied, by name.
+pub(super) type Copied = BTreeMap<Bytes, Index>;
 
 /// Creates the indexes of the source on the target, in place of those with the same names. Removes the
-/// indexes and aliases of `earlier` that the source no longer has.
+/// indexes, aliases and synonyms of `earlier` that the source no longer has.
 pub(super) async fn copy(
     source: &Deployment,
     target: &Deployment,
@@ -160,18 +160,8 @@ pub(super) async fn copy(
     if indexes.is_empty() && earlier.is_empty() {
         return Ok(earlier);
     }
+    let mut copied = remove_outdated((source, node), earlier, &indexes).await?;
     let existing = list(node).await?.unwrap_or_default();
-    for (name, aliases) in earlier.iter().filter(|it| existing.contains(it.0)) {
-        let Some(index) = indexes.get(name) else {
-            drop_index(node, name).await?;
-            continue;
-        };
-        for alias in aliases.iter().filter(|alias| !index.aliases.contains(alias)) {
-            if read_index(node, name).await?.is_some_and(|own| own.aliases.contains(alias)) {
-                call::<()>(node, "FT.ALIASDEL", [alias]).await?;
-            }
-        }
-    }
     for (name, index) in &indexes {
         let own = if existing.contains(name) { read_index(node, name).await? } else { None };
         if own.as_ref().is_none_or(|own| own.definition != index.definition) {
@@ -194,7 +184,41 @@ pub(super) async fn copy(
                 .await?;
         }
     }
-    Ok(indexes.into_iter().map(|(name, index)| (name, index.aliases)).collect())
+    copied.extend(indexes);
+    Ok(copied)
+}
+
+/// Removes from `node` what `earlier` has and `current` lacks. Keeps and returns the indexes that the
+/// source may still have, although they cannot be read.
+async fn remove_outdated(
+    (source, node): (&Deployment, &Node),
+    earlier: Copied,
+    current: &Copied,
+) -> Result<Copied> {
+    let (existing, mut unread) = (list(node).await?.unwrap_or_default(), Copied::new());
+    for (name, old) in earlier.into_iter().filter(|it| existing.contains(&it.0)) {
+        let Some(index) = current.get(&name) else {
+            match list(&source.primaries[0]).await? {
+                Some(names) if !names.contains(&name) => drop_index(node, &name).await?,
+                _ => _ = unread.insert(name, old),
+            }
+            continue;
+        };
+        let is_kept = |(word, groups): (&Bytes, &Vec<Bytes>)| {
+            index.synonyms.get(word).is_some_and(|kept| groups.iter().all(|it| kept.contains(it)))
+        };
+        // No command removes a synonym.
+        if !old.synonyms.iter().all(is_kept) {
+            drop_index(node, &name).await?;
+            continue;
+        }
+        for alias in old.aliases.iter().filter(|alias| !index.aliases.contains(alias)) {
+            if read_index(node, &name).await?.is_some_and(|own| own.aliases.contains(alias)) {
+                call::<()>(node, "FT.ALIASDEL", [alias]).await?;
+            }
+        }
+    }
+    Ok(unread)
 }
 
 async fn drop_index(node: &Node, name: &Bytes) -> Result<()> {
