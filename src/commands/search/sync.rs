@@ -34,9 +34,6 @@ pub(super) const ROUNDS_MAX: usize = 8;
 /// How long a change waits for the end of a pause, such as that of a slot migration.
 const PAUSE_WAIT: Duration = Duration::from_secs(5);
 
-/// How long a node without slots waits until the primaries have learned of it.
-const JOIN_WAIT: Duration = Duration::from_secs(5);
-
 const UNKNOWN_SENDER: &str = "The sender is not a known node of this cluster";
 
 /// After a longer interval, the server has been stalled.
@@ -231,20 +228,25 @@ fn other_catalogs(
     let mut words =
         vec![CATALOG.name.as_bytes(), digest.as_bytes(), b"FROM", map.my_id().as_bytes()];
     words.extend(change.as_ref().map(|it| &it[..]));
-    let started = Instant::now();
+    let (unknown_since, time_limit) =
+        (&server.search.unknown_since, server.config.node_timeout_ms());
+    // The primaries learn of a new node by gossip.
+    let is_joining = || {
+        let elapsed = unknown_since.lock().get_or_insert_with(Instant::now).elapsed();
+        elapsed < Duration::from_millis(time_limit) && map.owned_slots().is_empty()
+    };
     loop {
         match ask(server, &words, is_wanted) {
+            Ok(answers) => {
+                unknown_since.lock().take();
+                return Ok(answers.into_iter().filter(|it| !it.is_empty()).collect());
+            }
             Err(cause)
-                if cause.to_string().contains(UNKNOWN_SENDER)
-                    && map.owned_slots().is_empty()
-                    && started.elapsed() < JOIN_WAIT
-                    && is_wanted() =>
+                if cause.to_string().contains(UNKNOWN_SENDER) && is_joining() && is_wanted() =>
             {
                 std::thread::sleep(Duration::from_millis(50));
             }
-            answers => {
-                return answers.map(|it| it.into_iter().filter(|it| !it.is_empty()).collect());
-            }
+            Err(cause) => return Err(cause),
         }
     }
 }
@@ -416,12 +418,13 @@ fn purge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 /// Applies the entries of another primary.
 fn receive(server: &Arc<Server>, ks: &mut Keyspace<'_>, mut entries: Entries) -> CommandResult {
+    // A simultaneous exchange ends it as soon as the entries are installed.
+    let flush = server.search.unsynced_flush.lock().clone();
     let announced = entries.extract(&server.search.announced.lock());
     if !announced.is_empty() {
         apply_entries(server, ks, announced, true)?;
     }
     apply_entries(server, ks, entries, false)?;
-    let flush = server.search.unsynced_flush.lock().clone();
     let Some(((flushed, time_ms), owned)) = flush.zip(flushed_slots(server)) else { return Ok(()) };
     // The node may have owned the other slots in another cluster.
     let slots = flushed.iter().filter(|slot| owned.contains(*slot)).collect();

@@ -15,6 +15,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::thread::Thread;
+use std::time::Instant;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
@@ -61,6 +62,8 @@ pub struct SearchIndexes {
     /// The slots and the Unix time in milliseconds of the last flush, for as long as other primaries
     /// may have older entries that this node lacks.
     pub unsynced_flush: Mutex<Option<(SlotSet, u64)>>,
+    /// When some primary first refused this node as unknown, since the last exchange.
+    pub unknown_since: Mutex<Option<Instant>>,
 }
 
 /// The background thread, as the workers see it.
@@ -79,7 +82,7 @@ pub struct Indexer {
 impl SearchIndexes {
     pub fn new(json: JsonType) -> Self {
         let (catalog, backlogged, maxmemory, has_group) = Default::default();
-        let (indexer, synced_map_version, has_job, announced, unsynced_flush) = Default::default();
+        let (indexer, synced_map_version, has_job, announced) = Default::default();
         Self {
             catalog,
             json,
@@ -90,7 +93,8 @@ impl SearchIndexes {
             synced_map_version,
             has_job,
             announced,
-            unsynced_flush,
+            unsynced_flush: Mutex::default(),
+            unknown_since: Mutex::default(),
         }
     }
 

@@ -152,6 +152,18 @@ fn definitions_survive_restarts_and_reach_new_nodes() {
 }
 
 #[test]
+fn node_answers_before_every_primary_has_learned_of_it() {
+    let cluster = form(2, 2, "--cluster-node-timeout 15000");
+    run(&mut cluster.nodes[0].client(), &[CREATE]);
+    let new = form(1, 1, "--cluster-node-timeout 15000");
+    assert_eq!(new.call(0, "CLUSTER RESET HARD"), "+OK");
+    new.wait_for_info(0, "state", "fail");
+    assert_eq!(new.call(0, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port)), "+OK");
+    new.wait_for_info(0, "state", "ok");
+    assert_eq!(new.call(0, "FT._LIST"), "[+i]");
+}
+
+#[test]
 fn simultaneous_definitions_all_take_effect() {
     let cluster = form(3, 3, "");
     std::thread::scope(|scope| {

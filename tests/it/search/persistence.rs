@@ -114,9 +114,10 @@ fn import_removes_the_definitions_that_its_source_drops_meanwhile() {
     let (from, to) = (&mut source.client(), &mut target.client());
     run(from, &[&create("kept"), &create("dropped"), "FT.ALIASADD a kept", "HSET d g x"]);
     run(from, &[&create("renewed"), "FT.SYNUPDATE renewed 1 a b"]);
-    run(to, &[&create("own")]);
+    [&mut *from, &mut *to].into_iter().for_each(|client| run(client, &[&create("own")]));
     let tool = import::follow(&target, &source, "");
-    run(to, &["FT.INFO dropped", "FT.INFO a"]);
+    run(to, &["FT.INFO dropped", "FT.INFO a", "FT.ALIASADD added renewed"]);
+    run(from, &["FT.DROPINDEX own"]);
     run(
         from,
         &["FT.DROPINDEX dropped", "FT.ALIASDEL a", "FT.DROPINDEX renewed", &create("renewed")],
@@ -128,7 +129,7 @@ fn import_removes_the_definitions_that_its_source_drops_meanwhile() {
         ["[+kept, +own, +renewed]", ":1"]
     );
     assert!(call(to, "FT.INFO a").starts_with('-'));
-    assert_eq!(call(to, "FT.SYNDUMP renewed"), "[]");
+    assert_eq!(call(to, "FT.SYNDUMP added"), "[]");
 
     let tool = import::follow(&target, &source, "--replace --accept-losses");
     run(from, &["ACL SETUSER default -ft.info"]);

@@ -145,7 +145,7 @@ pub(crate) async fn check_timers(node: &Node) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// The indexes that an import has copied, by name.
+/// The indexes that an import has created or may replace, by name.
 pub(super) type Copied = BTreeMap<Bytes, Index>;
 
 /// Creates the indexes of the source on the target, in place of those with the same names. Removes the
@@ -153,7 +153,7 @@ pub(super) type Copied = BTreeMap<Bytes, Index>;
 pub(super) async fn copy(
     source: &Deployment,
     target: &Deployment,
-    earlier: Copied,
+    (earlier, replaces): (Copied, bool),
     losses: &Losses<'_>,
 ) -> Result<Copied> {
     let (indexes, node) = (read(source, losses).await?, &target.primaries[0]);
@@ -168,7 +168,7 @@ pub(super) async fn copy(
             if existing.contains(name) {
                 drop_index(node, name).await?;
             }
-            call::<()>(node, "FT.CREATE", [name].into_iter().chain(&index.definition)).await?;
+            create_index(node, name, index).await?;
         }
         for alias in &index.aliases {
             call::<()>(node, "FT.ALIASUPDATE", [alias, name]).await?;
@@ -184,41 +184,56 @@ pub(super) async fn copy(
                 .await?;
         }
     }
-    copied.extend(indexes);
+    for (name, index) in indexes {
+        if replaces || copied.contains_key(&name) || !existing.contains(&name) {
+            copied.insert(name, index);
+        }
+    }
     Ok(copied)
 }
 
-/// Removes from `node` what `earlier` has and `current` lacks. Keeps and returns the indexes that the
-/// source may still have, although they cannot be read.
+/// Removes from `node` what `earlier` has and the source no longer has. Returns the indexes that stay.
 async fn remove_outdated(
     (source, node): (&Deployment, &Node),
     earlier: Copied,
     current: &Copied,
 ) -> Result<Copied> {
-    let (existing, mut unread) = (list(node).await?.unwrap_or_default(), Copied::new());
+    let (existing, mut kept) = (list(node).await?.unwrap_or_default(), Copied::new());
     for (name, old) in earlier.into_iter().filter(|it| existing.contains(&it.0)) {
-        let Some(index) = current.get(&name) else {
-            match list(&source.primaries[0]).await? {
-                Some(names) if !names.contains(&name) => drop_index(node, &name).await?,
-                _ => _ = unread.insert(name, old),
-            }
-            continue;
-        };
-        let is_kept = |(word, groups): (&Bytes, &Vec<Bytes>)| {
-            index.synonyms.get(word).is_some_and(|kept| groups.iter().all(|it| kept.contains(it)))
-        };
-        // No command removes a synonym.
-        if !old.synonyms.iter().all(is_kept) {
+        if let Some(index) = current.get(&name) {
+            remove_outdated_parts(node, &name, &old, index).await?;
+        // The source may still have an index that cannot be read.
+        } else if list(&source.primaries[0]).await?.is_some_and(|it| !it.contains(&name)) {
             drop_index(node, &name).await?;
             continue;
         }
-        for alias in old.aliases.iter().filter(|alias| !index.aliases.contains(alias)) {
-            if read_index(node, &name).await?.is_some_and(|own| own.aliases.contains(alias)) {
-                call::<()>(node, "FT.ALIASDEL", [alias]).await?;
-            }
+        kept.insert(name, old);
+    }
+    Ok(kept)
+}
+
+/// Removes the aliases and synonyms that `old` has and `new` lacks.
+async fn remove_outdated_parts(node: &Node, name: &Bytes, old: &Index, new: &Index) -> Result<()> {
+    let own = read_index(node, name).await?.map(|it| it.aliases).unwrap_or_default();
+    let is_kept = |(word, groups): (&Bytes, &Vec<Bytes>)| {
+        new.synonyms.get(word).is_some_and(|kept| groups.iter().all(|it| kept.contains(it)))
+    };
+    // No command removes a synonym.
+    if !old.synonyms.iter().all(is_kept) {
+        drop_index(node, name).await?;
+        create_index(node, name, new).await?;
+        for alias in &own {
+            call::<()>(node, "FT.ALIASADD", [alias, name]).await?;
         }
     }
-    Ok(unread)
+    for alias in own.iter().filter(|it| old.aliases.contains(it) && !new.aliases.contains(it)) {
+        call::<()>(node, "FT.ALIASDEL", [alias]).await?;
+    }
+    Ok(())
+}
+
+async fn create_index(node: &Node, name: &Bytes, index: &Index) -> Result<()> {
+    call(node, "FT.CREATE", [name].into_iter().chain(&index.definition)).await
 }
 
 async fn drop_index(node: &Node, name: &Bytes) -> Result<()> {

@@ -233,7 +233,7 @@ impl<'a> Transfer<'a> {
     }
 
     async fn copy_indexes(&self) -> Result<()> {
-        let (source, earlier) = (&self.source.deployment, self.indexes.take());
+        let (source, earlier) = (&self.source.deployment, (self.indexes.take(), self.args.replace));
         self.indexes.set(indexes::copy(source, self.target, earlier, self.losses).await?);
         Ok(())
     }
