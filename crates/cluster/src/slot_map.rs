@@ -221,6 +221,7 @@ impl SlotMap {
         self.owners.iter().any(|owner| *owner != NO_OWNER)
     }
 
+    /// Returns `true` if this node knows another node, in any role.
     pub fn has_other_nodes(&self) -> bool {
         self.nodes.len() > 1
     }

@@ -376,7 +376,7 @@ fn catalog(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             announced.remove(0);
         }
         announced.push(u64::from_le_bytes(id));
-        // The change follows the flush, even if the clock of its node is behind.
+        // The sender has synchronized this node, and a slow clock may date its change before the flush.
         cx.server.search.unsynced_flush.lock().take();
     }
     let catalog = Arc::clone(&cx.server.search.catalog());
@@ -418,7 +418,7 @@ fn purge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 /// Applies the entries of another primary.
 fn receive(server: &Arc<Server>, ks: &mut Keyspace<'_>, mut entries: Entries) -> CommandResult {
-    // A simultaneous exchange ends it as soon as the entries are installed.
+    // Read first, because a concurrent `sync` can clear it once the entries are installed.
     let flush = server.search.unsynced_flush.lock().clone();
     let announced = entries.extract(&server.search.announced.lock());
     if !announced.is_empty() {
@@ -426,7 +426,7 @@ fn receive(server: &Arc<Server>, ks: &mut Keyspace<'_>, mut entries: Entries) ->
     }
     apply_entries(server, ks, entries, false)?;
     let Some(((flushed, time_ms), owned)) = flush.zip(flushed_slots(server)) else { return Ok(()) };
-    // The node may have owned the other slots in another cluster.
+    // Flushed slots that this node no longer owns may have belonged to another cluster.
     let slots = flushed.iter().filter(|slot| owned.contains(*slot)).collect();
     let records = server.search.catalog().earlier_flush_entries(&slots, time_ms);
     if records.is_empty() { Ok(()) } else { apply_entries(server, ks, records, false) }

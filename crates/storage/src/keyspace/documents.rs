@@ -54,6 +54,7 @@ impl ChangedDocuments {
         }
     }
 
+    /// Records a flush or a swap of the database.
     pub fn push_reset(&mut self, reset: DatabaseReset) {
         (self.reset, self.has_any) = (self.reset.max(Some(reset)), true);
     }

@@ -16,8 +16,8 @@ const CANDIDATES_MAX: usize = 4096;
 /// move. A single large value in use is probably what the server is for.
 const IN_USE_DIVISOR: u64 = 4;
 
-/// A larger value that is accessed again stays in use for this long. A revolution of the scan can be
-/// much shorter than the interval between its accesses.
+/// How long a value above that share counts as in use after the scan has noticed an access. A
+/// revolution of the scan can be much shorter than the interval between two accesses.
 const IN_USE_MS: u64 = 2000;
 
 /// A value that cannot move.
@@ -40,7 +40,8 @@ pub struct ImmovableValues {
     cold_bytes: u64,
     /// After [`ImmovableValues::finish`], the policy evicts the last one first.
     candidates: Vec<ImmovableValue>,
-    /// The key hashes of the values above [`IN_USE_DIVISOR`], and until when each is in use.
+    /// For each value above the share of [`IN_USE_DIVISOR`], its key hash and the Unix time in
+    /// milliseconds until which it is in use.
     large: Vec<(u64, u64)>,
 }
 
@@ -110,8 +111,8 @@ impl ImmovableValues {
 mod tests {
     use super::*;
 
-    /// Returns whether a single value may be evicted after each revolution. That has a time, and
-    /// finds the value idle or not.
+    /// Returns whether a single value may be evicted after each revolution, given the time of the
+    /// revolution and whether it finds the value idle.
     fn evictable<const N: usize>(revolutions: [(u64, bool); N]) -> [bool; N] {
         let (mut last, bytes) = (ImmovableValues::default(), 1000);
         revolutions.map(|(now_ms, is_idle)| {

@@ -153,7 +153,8 @@ pub(super) type Copied = BTreeMap<Bytes, Index>;
 pub(super) async fn copy(
     source: &Deployment,
     target: &Deployment,
-    (earlier, replaces): (Copied, bool),
+    earlier: Copied,
+    replaces: bool,
     losses: &Losses<'_>,
 ) -> Result<Copied> {
     let (indexes, node) = (read(source, losses).await?, &target.primaries[0]);
@@ -202,8 +203,8 @@ async fn remove_outdated(
     for (name, old) in earlier.into_iter().filter(|it| existing.contains(&it.0)) {
         if let Some(index) = current.get(&name) {
             remove_outdated_parts(node, &name, &old, index).await?;
-        // The source may still have an index that cannot be read.
         } else if list(&source.primaries[0]).await?.is_some_and(|it| !it.contains(&name)) {
+            // Only the list proves a deletion, because `current` also lacks unreadable indexes.
             drop_index(node, &name).await?;
             continue;
         }

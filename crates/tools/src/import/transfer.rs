@@ -233,8 +233,9 @@ impl<'a> Transfer<'a> {
     }
 
     async fn copy_indexes(&self) -> Result<()> {
-        let (source, earlier) = (&self.source.deployment, (self.indexes.take(), self.args.replace));
-        self.indexes.set(indexes::copy(source, self.target, earlier, self.losses).await?);
+        let (source, earlier) = (&self.source.deployment, self.indexes.take());
+        let copied = indexes::copy(source, self.target, earlier, self.args.replace, self.losses);
+        self.indexes.set(copied.await?);
         Ok(())
     }
 
