@@ -152,15 +152,19 @@ fn definitions_survive_restarts_and_reach_new_nodes() {
 }
 
 #[test]
-fn node_answers_before_every_primary_has_learned_of_it() {
-    let cluster = form(2, 2, "--cluster-node-timeout 15000");
+fn node_without_slots_waits_until_the_primaries_know_it() {
+    let mut cluster = form(1, 1, "--cluster-node-timeout 15000");
     run(&mut cluster.nodes[0].client(), &[CREATE]);
-    let new = form(1, 1, "--cluster-node-timeout 15000");
-    assert_eq!(new.call(0, "CLUSTER RESET HARD"), "+OK");
-    new.wait_for_info(0, "state", "fail");
-    assert_eq!(new.call(0, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port)), "+OK");
-    new.wait_for_info(0, "state", "ok");
-    assert_eq!(new.call(0, "FT._LIST"), "[+i]");
+    let new = add_primary(&mut cluster);
+    assert_eq!(cluster.call(0, &format!("CLUSTER FORGET {}", cluster.id(new))), "+OK");
+    let client = &mut cluster.nodes[new].client();
+    client.send(&["FT._LIST"]).expect("the connection is open");
+    wait_until("the primary refuses the node", || {
+        cluster.call(0, "INFO errorstats").contains("errorstat_TRYAGAIN")
+    });
+    let meet = format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[new].port);
+    assert_eq!(cluster.call(0, &meet), "+OK");
+    assert_eq!(client.read().expect("a reply").to_string(), "[+i]");
 }
 
 #[test]
