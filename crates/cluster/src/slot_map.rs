@@ -270,6 +270,11 @@ impl SlotMap {
         self.importing.keys().copied().filter(|_| self.ok && self.is_primary()).collect()
     }
 
+    /// Returns `true` unless [`SlotMap::owned_slots`] is empty.
+    pub fn owns_slots(&self) -> bool {
+        self.owners.contains(&self.myself)
+    }
+
     /// Returns the slots that this node owns, in any state of the cluster.
     pub fn owned_slots(&self) -> SlotSet {
         (0..SLOTS).filter(|slot| self.owners[usize::from(*slot)] == self.myself).collect()

@@ -1,6 +1,6 @@
 //! CLUSTER subcommands that change slot ownership.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tsubame_base::protocol::{Args, OwnedArgs, parse_i64};
 use tsubame_cluster::state::{AdminError, SetSlot};
@@ -9,8 +9,9 @@ use tsubame_storage::keyspace::Keyspace;
 use super::{cluster, has_keys, keys_in_slot, range_arg, slot_arg};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, PendingReply,
-    Run, WaitReason, WaitTarget,
+    Run, WaitReason, WaitTarget, search,
 };
+use crate::dispatch::{Pool, spawn_on_pool};
 use crate::server::Server;
 
 /// How long CLUSTER SETSLOT waits for replicas if no TIMEOUT is given.
@@ -257,7 +258,7 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         }
         () => {}
     }
-    let is_replicated = replicate_first(cx, args, (slot, action), timeout_ms)?;
+    let is_replicated = prepare_set_slot(cx, args, (slot, action), timeout_ms)?;
     let is_top_level = cx.pending_reply.is_some();
     // Wait for offloaded commands: they would reattach entries to a slot that we no longer own.
     cx.with_barrier(|ks| {
@@ -292,9 +293,9 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Propagates the command and waits for the replicas before it is applied, so that a replica can
-/// continue the migration if this node fails. Returns `false` if there are no replicas or the
-/// client cannot block.
-fn replicate_first(
+/// continue the migration if this node fails. Before its first slot, the node also gets the search
+/// definitions. Returns `false` if there is nothing to wait for or the client cannot block.
+fn prepare_set_slot(
     cx: &mut ManualCx<'_>,
     args: &Args<'_>,
     (slot, action): (u16, SetSlot<'_>),
@@ -308,10 +309,12 @@ fn replicate_first(
         return pending.outcome().ok_or(WaitReason::Completion)?.result.clone().map(|()| true);
     }
     let replicas = server.replication.count_acked(0, false);
-    if replicas == 0 {
+    let (cluster, map) = cluster(server).map(|it| (it, it.map()))?;
+    let is_first_slot =
+        matches!(action, SetSlot::Node(id) if id == map.my_id().as_bytes()) && !map.owns_slots();
+    if replicas == 0 && !is_first_slot {
         return Ok(false);
     }
-    let cluster = cluster(server)?;
     cx.with_barrier(|ks| {
         let keys = keys_in_slot(ks, slot);
         cluster.with(|cluster, _| cluster.check_set_slot(slot, action, keys))?;
@@ -326,7 +329,22 @@ fn replicate_first(
             replicas: replicas as u64,
             local: None,
         };
-        server.replication.wait_for_replicas(target, Duration::from_millis(timeout_ms), completion);
+        let (time_limit, started) = (Duration::from_millis(timeout_ms), Instant::now());
+        if !is_first_slot {
+            server.replication.wait_for_replicas(target, time_limit, completion);
+            return Ok(());
+        }
+        let shared = server.clone();
+        spawn_on_pool(server, Pool::Coordinator, move |server| {
+            // This fails if an owner is down or is not a Tsubame server. The slot must move anyway.
+            _ = search::sync_while(&shared, &mut || {
+                started.elapsed() < time_limit && !server.is_stopping()
+            });
+            match replicas {
+                0 => completion.complete(server, Ok(())),
+                _ => server.replication.wait_for_replicas(target, time_limit, completion),
+            }
+        });
         Ok(())
     })?;
     Ok(true)

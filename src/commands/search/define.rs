@@ -285,8 +285,8 @@ fn change_everywhere(
     Err(error("TRYAGAIN A simultaneous change on another node has replaced this one"))
 }
 
-/// Returns [`Edit::count`], and in a cluster the changed entries. `announced` is the ID for a change
-/// with `SKIPINITIALSCAN`.
+/// Returns [`Edit::count`], and in a cluster the changed entries. `announced` is the ID that was
+/// passed to [`sync::announce`].
 fn apply(
     server: &Arc<Server>,
     ks: &mut Keyspace<'_>,
@@ -300,7 +300,7 @@ fn apply(
     let mut state = Edit { server, ks, origin, catalog, count: None, skips_scan: false };
     edit(&mut state, args)?;
     let Edit { mut catalog, count, skips_scan, .. } = state;
-    let id = announced.filter(|_| skips_scan).unwrap_or_else(rand::random);
+    let id = announced.map_or(0, |id| if skips_scan { id } else { !id });
     let changes = before.map(|before| catalog.record_changes(&before, unix_ms(), id));
     replace_indexes(server, catalog);
     match &changes {

@@ -1,7 +1,8 @@
 //! Keeps the catalog the same on all primaries of a cluster. Replicas follow their primaries.
 //!
 //! A node compares its catalog with the others before and after it changes it, when it misses an
-//! index or finds a different one during a query, and after the slot map has changed.
+//! index or finds a different one during a query, and after the slot map has changed. It receives the
+//! entries before its first slot.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -165,7 +166,7 @@ pub(super) fn sync(server: &Arc<Server>) -> CommandResult {
 }
 
 /// Like [`sync`], but fails if `is_wanted` returns `false` while it waits for another node.
-pub(super) fn sync_while(
+pub(in crate::commands) fn sync_while(
     server: &Arc<Server>,
     is_wanted: &mut dyn FnMut() -> bool,
 ) -> CommandResult {
@@ -233,7 +234,7 @@ fn other_catalogs(
     // The primaries learn of a new node by gossip.
     let is_joining = || {
         let elapsed = unknown_since.lock().get_or_insert_with(Instant::now).elapsed();
-        elapsed < Duration::from_millis(time_limit) && map.owned_slots().is_empty()
+        elapsed < Duration::from_millis(time_limit) && !map.owns_slots()
     };
     loop {
         match ask(server, &words, is_wanted) {
@@ -252,8 +253,8 @@ fn other_catalogs(
 }
 
 /// Tells the other primaries, after a [`sync`], that a change follows. It will have this ID if it has
-/// `SKIPINITIALSCAN`. A node that has not been told must scan, because it may have missed writes that
-/// followed the change. Blocks.
+/// `SKIPINITIALSCAN`, and otherwise the complement. A node that misses this must scan, because it may
+/// have missed writes that followed the change. See also [`Entries::resolve_conflicts`]. Blocks.
 pub(super) fn announce(server: &Arc<Server>, id: u64) -> CommandResult {
     other_catalogs(server, Some(id), &mut || !server.is_stopping()).map(drop)
 }
@@ -420,7 +421,14 @@ fn purge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn receive(server: &Arc<Server>, ks: &mut Keyspace<'_>, mut entries: Entries) -> CommandResult {
     // Read first, because a concurrent `sync` can clear it once the entries are installed.
     let flush = server.search.unsynced_flush.lock().clone();
-    let announced = entries.extract(&server.search.announced.lock());
+    let ids = server.search.announced.lock().clone();
+    let is_announced = |id: u64| ids.contains(&id) || ids.contains(&!id);
+    if server.sharding().is_some_and(|it| it.map().owns_slots())
+        && entries.resolve_conflicts(&server.search.catalog().entries(), &is_announced)
+    {
+        server.search.synced_map_version.store(0, Ordering::Relaxed);
+    }
+    let announced = entries.extract(&ids);
     if !announced.is_empty() {
         apply_entries(server, ks, announced, true)?;
     }

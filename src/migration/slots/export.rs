@@ -16,6 +16,7 @@ use tokio::time::{Instant, interval, timeout};
 use tsubame_base::shard::WakeSet;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::TemporaryMemory;
+use tsubame_cluster::state::Cluster;
 use tsubame_config::ClientClass;
 use tsubame_consensus::ConsensusError;
 use tsubame_storage::oplog::{LogDecoder, LogFormat, Reader, RecordKind, write_command};
@@ -29,6 +30,7 @@ use crate::dispatch::on_worker;
 use crate::persistence::snapshot::slots::{BatchEvent, QUEUE_BYTES, SlotBatch, SnapshotPoints};
 use crate::replication::{ClientRegistration, connect, primary_credentials};
 use crate::server::replication::TSUBAME_CAPA;
+use crate::server::search::MERGE_COMMAND;
 use crate::server::slot_migrations::{MigrationState, SlotMigration};
 use crate::server::{PauseKind, PausePurpose, Server};
 use crate::session::{ClientFlags, ClientInfo};
@@ -122,6 +124,7 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMigration>) {
         is_granted: false,
         term: None,
         has_sent_idmp: Arc::default(),
+        sent_catalog_digest: None,
     };
     let mut result = tokio::select! {
         result = export.run() => Some(result),
@@ -180,6 +183,8 @@ struct Export {
     term: Option<u64>,
     /// The snapshot contains a stream that a Valkey target may reject.
     has_sent_idmp: Arc<AtomicBool>,
+    /// Identifies the search definitions that were last sent.
+    sent_catalog_digest: Option<u64>,
 }
 
 /// Changes to slots whose copy has started. They are sent once that copy is complete.
@@ -295,6 +300,7 @@ impl Export {
         let registration =
             ClientRegistration::new(&self.server, &connection, ClientFlags::SLOT_EXPORT);
         self.info = Some(registration.info.clone());
+        connection.write(&self.unsent_definitions()).await?;
         let log_notify = Arc::new(Notify::new());
         let mut reader = self.open_log_reader(&log_notify).await?;
         self.job.set_state(MigrationState::Snapshotting);
@@ -348,6 +354,26 @@ impl Export {
             let target = cluster.node(target);
             target.is_foreign || target.replicas.iter().any(|it| cluster.node(*it).is_foreign)
         })
+    }
+
+    /// Returns the command that gives the target the search definitions, or nothing if they have been
+    /// sent. This node may have the only copy, which it loses with its last slot.
+    fn unsent_definitions(&mut self) -> Vec<u8> {
+        let (catalog, mut out) = (self.server.search.catalog(), Vec::new());
+        let is_tsubame =
+            |it: &Cluster| it.find(&self.job.target).is_some_and(|key| !it.node(key).is_foreign);
+        let digest = catalog.digest();
+        if catalog.has_entries()
+            && self.server.cluster.as_ref().is_some_and(|cluster| cluster.read(is_tsubame))
+            && self.sent_catalog_digest.replace(digest) != Some(digest)
+        {
+            let (entries, source) = (catalog.entries().encode(), self.job.source.as_bytes());
+            write_command(
+                &mut out,
+                [MERGE_COMMAND.as_bytes(), &entries, b"FROM", source].into_iter(),
+            );
+        }
+        out
     }
 
     /// Connects to the target, retrying while its cluster view is out of date. An operator
@@ -525,6 +551,7 @@ impl Export {
                 && changes.filter.offset() >= end
                 && !std::mem::replace(&mut has_sent_paused, true)
             {
+                changes.bytes.extend(self.unsent_definitions());
                 changes.bytes.extend(syncslots_command("PAUSED"));
             }
             let deadline =

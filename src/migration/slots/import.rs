@@ -24,7 +24,7 @@ use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
 use crate::dispatch::{
     Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, drop_slots,
-    on_worker, under_barrier,
+    forget_indexes, on_worker, under_barrier,
 };
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::{Flags, Stop};
@@ -226,6 +226,14 @@ fn propagate_establish(executor: &mut Executor, job: &SlotMigration) {
     }
 }
 
+/// Returns `true` if this node has no slots, and has not started to receive any.
+fn is_first_import(server: &Server) -> bool {
+    let is_waiting =
+        |job: Arc<SlotMigration>| job.progress().state == MigrationState::WaitingForAck;
+    server.sharding().is_some_and(|it| !it.map().owns_slots() && !it.map().has_open_slots())
+        && server.slot_migrations.active_imports().into_iter().all(is_waiting)
+}
+
 /// Returns `true` if the import must wait before it changes anything: a replica is catching up for
 /// a failover, or the final snapshot of a shutdown is being written, which would lack the imported
 /// keys.
@@ -417,6 +425,10 @@ impl Import {
                     .any(|slot| executor.server.engine.store.pending_deletion.contains(slot))
                 {
                     return Err(ImportError::Demoted);
+                }
+                // The source sends the search definitions. Older ones may be from another cluster.
+                if is_first_import(&executor.server) {
+                    forget_indexes(&executor.server.clone(), &mut executor.keyspace(0));
                 }
                 propagate_establish(executor, &job);
                 Ok(())

@@ -37,17 +37,17 @@ const HISTORY_MAX: usize = 32;
 pub(super) type Version = (u64, u64);
 
 /// Stands for the version of a definition from the files of a standalone server, which has none.
-const UNVERSIONED: Version = (0, 0);
+pub(super) const UNVERSIONED: Version = (0, 0);
 
-/// The version of an entry, followed by those that it derives from.
+/// The version of an entry, followed by the latest ones that it derives from and by the first one.
 pub(super) type History = Vec<Version>;
 
 /// The statements define the name. A deleted name has none.
-type Entry = (History, Vec<Name>);
+pub(super) type Entry = (History, Vec<Name>);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Entries {
-    by_key: BTreeMap<Name, Entry>,
+    pub(super) by_key: BTreeMap<Name, Entry>,
     flushes: Flushes,
 }
 
@@ -149,8 +149,7 @@ impl Catalog {
         changes.retain(|key, entry| before.get(key).map_or(&[][..], |it| &it.1) != entry.1);
         for (key, (history, _)) in &mut changes {
             let time = history.first().map_or(0, |last| last.0.saturating_add(1)).max(now_ms);
-            history.insert(0, (time, id));
-            history.truncate(HISTORY_MAX);
+            *history = extended(before.get(key).map_or(&[], |it| lineage(&it.0)), (time, id));
             self.versions.insert(key.clone(), history.clone());
         }
         self.forget_old_records();
@@ -256,10 +255,8 @@ impl Catalog {
         let orphans = orphans.map(|(alias, _)| key(INDEX, alias)).map(|it| (self.version(&it), it));
         let deletion = |((time, id), key): (Version, Name)| {
             let older = self.versions.get(&key).into_iter().flatten().filter(|it| it.0 < time);
-            let history =
-                [(time.checked_add(1)?, id), (time, id)].into_iter().chain(older.copied());
-            let history = history.take(HISTORY_MAX).collect();
-            Some((key, (history, Vec::new())))
+            let history = Vec::from_iter([(time, id)].into_iter().chain(older.copied()));
+            Some((key, (extended(&history, (time.checked_add(1)?, id)), Vec::new())))
         };
         let deleted = flushed.map(|(key, version)| (version, key.clone())).chain(orphans);
         Entries::without_flushes(deleted.filter_map(deletion).collect())
@@ -356,6 +353,20 @@ impl Catalog {
         flushes.prune(|key, version| self.version(key) > version);
         self.flushes = flushes;
     }
+}
+
+/// Returns the history of an existing entry, with at least one version.
+pub(super) fn lineage(history: &[Version]) -> &[Version] {
+    if history.is_empty() { &[UNVERSIONED] } else { history }
+}
+
+/// Returns a history with a further version.
+pub(super) fn extended(history: &[Version], version: Version) -> History {
+    let mut history = [&[version], history].concat();
+    if history.len() > HISTORY_MAX {
+        history.drain(HISTORY_MAX - 1..history.len() - 1);
+    }
+    history
 }
 
 fn key(kind: u8, name: &[u8]) -> Name {

@@ -2,6 +2,7 @@
 //! commands or queries. See `docs/internals/search.md`.
 
 mod catalog;
+mod conflicts;
 mod cursor;
 mod entries;
 mod flushes;
@@ -57,7 +58,8 @@ pub struct SearchIndexes {
     pub synced_map_version: AtomicU64,
     /// A background job compares the catalog with theirs, or deletes expired indexes.
     pub has_job: AtomicBool,
-    /// The IDs that coming changes will have if they skip the scan, oldest first.
+    /// The IDs that coming changes will have if they skip the scan, oldest first. Otherwise they will
+    /// have the complement.
     pub announced: Mutex<Vec<u64>>,
     /// The slots and the Unix time in milliseconds of the last flush, for as long as other primaries
     /// may have older entries that this node lacks.

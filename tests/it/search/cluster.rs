@@ -12,7 +12,7 @@ use crate::support::lock_holder::{allow_time_for, read};
 use crate::support::{Client, Reply, Server, valkey, wait_until};
 use crate::tools::cluster::{address, finish, spawn};
 
-const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG n NUMERIC \
+pub(super) const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG n NUMERIC \
     v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 
 const DOCUMENTS: usize = 60;
@@ -217,14 +217,31 @@ fn move_slot(cluster: &Cluster, from: usize, to: usize) {
     let (slot, id) = (key_slot(b"b"), cluster.id(to));
     let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}");
     cluster.wait_for_reply(from, &line, "+OK");
-    let moved = format!("-MOVED {slot} 127.0.0.1:{}", cluster.nodes[to].port);
+    wait_for_owner(cluster, to);
+}
+
+/// Moves the same slot from node 0 with `CLUSTER SETSLOT`, and calls `meanwhile` while it is open.
+pub(super) fn move_slot_by_keys(cluster: &Cluster, to: usize, meanwhile: impl FnOnce()) {
+    let set_slot = |node, action, peer| {
+        let line = format!("CLUSTER SETSLOT {} {action} {}", key_slot(b"b"), cluster.id(peer));
+        cluster.wait_for_reply(node, &line, "+OK");
+    };
+    set_slot(to, "IMPORTING", 0);
+    set_slot(0, "MIGRATING", to);
+    meanwhile();
+    (0..cluster.nodes.len()).rev().for_each(|node| set_slot(node, "NODE", to));
+    wait_for_owner(cluster, to);
+}
+
+pub(super) fn wait_for_owner(cluster: &Cluster, to: usize) {
+    let moved = format!("-MOVED {} 127.0.0.1:{}", key_slot(b"b"), cluster.nodes[to].port);
     for node in 0..cluster.nodes.len() {
         cluster.wait_for_reply(node, "EXISTS b", if node == to { ":" } else { &moved });
     }
 }
 
 /// Adds a primary without slots, and waits until all nodes know each other.
-fn add_primary(cluster: &mut Cluster) -> usize {
+pub(super) fn add_primary(cluster: &mut Cluster) -> usize {
     let new = cluster.add_node();
     (0..=new).for_each(|node| cluster.wait_for_info(node, "known_nodes", &(new + 1).to_string()));
     cluster.wait_for_info(new, "state", "ok");
@@ -260,7 +277,9 @@ fn flush_counts_for_the_definitions_that_a_new_primary_has_not_received() {
         run(&mut cluster.nodes[0].client(), &[CREATE, temporary, "FT.ALIASADD a t"]);
         let new = add_primary(&mut cluster);
         assert_eq!(cluster.call(new, "ACL SETUSER default -ft._merge"), "+OK");
-        move_slot(&cluster, 0, new);
+        assert_eq!(cluster.call(0, "ACL SETUSER default -ft._catalog"), "+OK");
+        move_slot_by_keys(&cluster, new, || ());
+        assert_eq!(cluster.call(0, "ACL SETUSER default +ft._catalog"), "+OK");
         assert!(cluster.call(new, "INFO search").contains("of_indexes:0"));
         flushed.iter().for_each(|node| assert_eq!(cluster.call(*node, "FLUSHALL"), "+OK"));
         assert_eq!(cluster.call(new, "ACL SETUSER default +ft._merge"), "+OK");
@@ -273,13 +292,14 @@ fn flush_counts_for_the_definitions_that_a_new_primary_has_not_received() {
 #[test]
 fn flush_does_not_count_for_a_later_definition_from_a_slow_clock() {
     let (elsewhere, cluster) = (form(1, 1, ""), form(2, 2, ""));
-    run(&mut elsewhere.nodes[0].client(), &["FT.CREATE t TEMPORARY 1000 SCHEMA g TAG"]);
+    run(&mut elsewhere.nodes[0].client(), &["FT.CREATE t SCHEMA g TAG"]);
     let older = entries(&elsewhere, 0);
     // Only the failed change on the other node tells node 0 that it lacks nothing.
     assert_eq!(cluster.call(0, "FLUSHALL"), "+OK");
     assert!(cluster.call(1, "FT.DROPINDEX missing").starts_with('-'));
     cluster.nodes[0].client().call(&[&b"FT._MERGE"[..], &older]);
     assert_eq!(cluster.call(1, "FT._LIST"), "[+t]");
+    assert_eq!(["FLUSHALL", "FT._LIST"].map(|line| cluster.call(1, line)), ["+OK", "[+t]"]);
 }
 
 #[test]
@@ -333,56 +353,6 @@ fn flush_with_an_index_reaches_a_valkey_replica() {
         run(client, flush);
         assert_eq!(call(client, "WAIT 1 0"), ":1");
         assert_eq!(call(&mut replica.client(), "DBSIZE"), ":0");
-    }
-}
-
-#[test]
-fn node_brings_no_definitions_or_deletions_to_its_next_cluster() {
-    let (mut old, new) = (form(1, 1, "--appendonly yes --appendfsync always"), form(1, 1, ""));
-    run(&mut new.nodes[0].client(), &[CREATE]);
-    let temporary = "FT.CREATE t TEMPORARY 1000 SCHEMA g TAG";
-    run(&mut old.nodes[0].client(), &[CREATE, "FT.DROPINDEX i", temporary, "CLUSTER RESET"]);
-    old.nodes[0].kill();
-    old.start_again(0);
-    assert_eq!(old.call(0, &format!("CLUSTER MEET 127.0.0.1 {}", new.nodes[0].port)), "+OK");
-    old.wait_for_info(0, "state", "ok");
-    assert_eq!([&old, &new].map(|cluster| cluster.call(0, "FT._LIST")), ["[+i]"; 2]);
-}
-
-#[test]
-fn flush_does_not_count_in_the_next_cluster_of_its_node() {
-    for nodes in [1, 2] {
-        let (old, new) = (form(1, nodes, ""), form(1, 1, ""));
-        run(&mut new.nodes[0].client(), &[CREATE, "FT.CREATE t TEMPORARY 1000 SCHEMA g TAG"]);
-        let client = &mut old.nodes[0].client();
-        run(client, &["FLUSHALL", "CLUSTER FLUSHSLOTS"]);
-        run(client, &[&format!("CLUSTER MEET 127.0.0.1 {}", new.nodes[0].port)]);
-        old.wait_for_info(0, "state", "ok");
-        assert_eq!([&old, &new].map(|cluster| cluster.call(0, "FT._LIST")), ["[+i, +t]"; 2]);
-    }
-}
-
-#[test]
-fn reset_node_refuses_the_definitions_of_its_previous_cluster() {
-    let cluster = form(2, 2, "");
-    run(&mut cluster.nodes[0].client(), &[CREATE, "CLUSTER RESET"]);
-    assert_eq!([1, 0].map(|node| cluster.call(node, "FT._LIST")), ["[+i]", "[]"]);
-}
-
-#[test]
-fn cluster_takes_no_definitions_from_another_node_at_the_address_of_a_primary() {
-    for reset in ["CLUSTER RESET HARD", "CLUSTER RESET SOFT"] {
-        let cluster = form(2, 2, "");
-        let (client, other) = (&mut cluster.nodes[0].client(), &mut cluster.nodes[1].client());
-        run(client, &[CREATE]);
-        // The command runs before node 0 can notice the reset.
-        cluster.nodes[0].while_stopped(|| {
-            client.send(&["FT._LIST"]).expect("the connection is open");
-            run(other, &[reset, "CLUSTER ADDSLOTSRANGE 0 16383"]);
-            cluster.wait_for_info(1, "state", "ok");
-            run(other, &[CREATE, "FT.DROPINDEX i"]);
-        });
-        assert_eq!(client.read().expect("a reply").to_string(), "[+i]", "{reset}");
     }
 }
 

@@ -3,6 +3,7 @@
 mod cluster;
 mod consistency;
 mod limits;
+mod membership;
 mod persistence;
 mod temporary;
 

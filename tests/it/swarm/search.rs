@@ -10,7 +10,7 @@ use super::deployment::{
 };
 use super::operator::shut_down;
 use super::plan::{Feature, Plan};
-use crate::support::Reply;
+use crate::support::{Reply, Server};
 
 const MARKERS: usize = 4;
 
@@ -106,6 +106,30 @@ pub(super) fn read(router: &mut Router, group: usize) -> Vec<Reply> {
     ids.inspect(|(key, id)| assert!(key.ends_with(&format!(":doc:{}", text(id))), "{key}"))
         .map(|it| it.1)
         .collect()
+}
+
+/// Sends a primary the definitions of another cluster, which would delete the index and all hashes.
+/// [`check_flush`] notices if they have an effect.
+pub(super) fn send_foreign_definitions(plan: &Plan, deployment: &Deployment<'_>) {
+    if !plan.has(Feature::Search) || !plan.is_cluster() {
+        return;
+    }
+    let foreign = Server::start(&["--cluster-enabled", "yes"]);
+    for line in [
+        "CLUSTER ADDSLOTSRANGE 0 16383",
+        "FT.CREATE index SCHEMA n TAG",
+        "FT.DROPINDEX index",
+        "FT.CREATE foreign TEMPORARY 1000 SCHEMA n TAG",
+    ] {
+        expect_ok(foreign.port, line);
+    }
+    let reply = foreign.client().call(&["FT._CATALOG", "0"]);
+    let Reply::Bulk(entries) = reply else { panic!("{reply}") };
+    let server = &deployment.servers[deployment.primaries()[0]];
+    eventually(|| match server.client().call(&[&b"FT._MERGE"[..], &entries]) {
+        Reply::Bulk(_) => Ok(()),
+        reply => Err(reply.to_string()),
+    });
 }
 
 /// Flushes every primary, restarts the first one in between, and checks that the index is gone.
