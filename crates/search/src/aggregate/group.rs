@@ -11,6 +11,9 @@ use crate::value::append_text_identity;
 use crate::view::Address;
 use crate::{Context, Error, Name, Query, Value, View, wire};
 
+/// The number of matches that pass through one reducer at a time.
+const CHUNK_MATCHES: usize = 256;
+
 /// A key, and the state of each reducer.
 pub(super) type Group = (Vec<Value>, Vec<Accumulator>);
 
@@ -48,47 +51,67 @@ impl Grouping {
                 Some(item)
             });
             let index = self.find_or_add(key, cx)?;
-            self.reduce(index, |slot| row.get(slot), cx)?;
+            for ((slots, reducer), state) in self.reducers.iter().zip(&mut self.groups[index].1) {
+                reduce((slots, reducer), state, |slot| row.get(slot), cx)?;
+            }
         }
         Ok(())
     }
 
-    /// Adds matches whose values all come from the index, without an allocation for each. `sources`
-    /// is indexed by slot.
+    /// Adds matches of one part whose values all come from the index, without an allocation for each.
+    /// `sources` is indexed by slot.
     pub(super) fn add_indexed(
         &mut self,
         (view, query): (&View, &Query),
         sources: &[Indexed],
-        matches: impl Iterator<Item = (Address, f64)>,
+        matches: &[(Address, f64)],
         cx: &mut Context<'_>,
     ) -> Result<(), Error> {
-        // With one sortable key, the group of each sort key of the current part.
-        let (mut part, mut column, mut known) = (None, None, Vec::<Option<u32>>::new());
-        for document @ (address, _) in matches {
-            if part.replace(address.part) != Some(address.part)
-                && let [slot] = self.keys[..]
-                && let Some(Indexed::SortKey(field)) = sources.get(slot)
-            {
-                column = view.segment(address).column(*field);
-                known = vec![None; column.map_or(0, Column::sort_key_count)];
-                cx.charge(known.len() / 16)?;
-            }
-            let value = |slot: usize| {
-                sources.get(slot).and_then(|it| it.value(query, view, document)).unwrap_or_default()
-            };
-            let number = column.and_then(|it| it.sort_numbers.get(address.doc as usize));
-            let cached = number.map(|number| &mut known[*number as usize]);
-            let group = match cached {
-                Some(Some(group)) => *group as usize,
-                _ => {
-                    let text = |slot: usize| sources.get(slot)?.text(view, address);
-                    let group = self.find_indexed(text, value, cx)?;
-                    cached.into_iter().for_each(|it| *it = Some(group as u32));
-                    group
+        let segment = view.segment(matches[0].0);
+        let only_source = |slots: &[usize]| match slots {
+            [slot] => sources.get(*slot),
+            _ => None,
+        };
+        let value = |document, slot: usize| {
+            sources.get(slot).and_then(|it| it.value(query, view, document)).unwrap_or_default()
+        };
+        let keys = match only_source(&self.keys) {
+            Some(Indexed::SortKey(field)) => segment.column(*field),
+            _ => None,
+        };
+        // With one sortable key, the group of each sort key.
+        let mut known = vec![None::<u32>; keys.map_or(0, Column::sort_key_count)];
+        cx.charge(known.len() / 16)?;
+        let mut groups = [0; CHUNK_MATCHES];
+        for chunk in matches.chunks(CHUNK_MATCHES) {
+            cx.charge(chunk.len())?;
+            for (document @ (address, _), group) in chunk.iter().zip(&mut groups) {
+                let number = keys.and_then(|it| it.sort_numbers.get(address.doc as usize));
+                match number.map(|number| &mut known[*number as usize]) {
+                    Some(Some(cached)) => *group = *cached as usize,
+                    cached => {
+                        let text = |slot: usize| sources.get(slot)?.text(view, *address);
+                        *group = self.find_indexed(text, |slot| value(*document, slot), cx)?;
+                        cached.into_iter().for_each(|it| *it = Some(*group as u32));
+                    }
                 }
-            };
-            cx.charge(2 * self.reducers.len() + 1)?;
-            self.reduce(group, value, cx)?;
+            }
+            for (index, (slots, reducer)) in self.reducers.iter().enumerate() {
+                cx.charge(2 * chunk.len())?;
+                let numbers = match only_source(slots) {
+                    Some(Indexed::Number(field)) => segment.column(*field),
+                    _ => None,
+                };
+                for (document, group) in chunk.iter().zip(&groups) {
+                    let state = &mut self.groups[*group].1[index];
+                    match numbers {
+                        Some(column) if matches!(state, Accumulator::Moments { .. }) => {
+                            reducer.add_number(state, column.first_number(document.0.doc));
+                        }
+                        _ => reduce((slots, reducer), state, |it| value(*document, it), cx)?,
+                    }
+                }
+            }
         }
         Ok(())
     }
@@ -114,29 +137,6 @@ impl Grouping {
                 self.find_or_add(Vec::from_iter(self.keys.iter().copied().map(value)).iter(), cx)
             }
         }
-    }
-
-    /// Adds the `value` of each slot to the reducers of a group.
-    #[inline]
-    fn reduce<V: Borrow<Value>>(
-        &mut self,
-        group: usize,
-        value: impl Fn(usize) -> V,
-        cx: &mut Context<'_>,
-    ) -> Result<(), Error> {
-        for ((slots, reducer), state) in self.reducers.iter().zip(&mut self.groups[group].1) {
-            let bytes = match slots[..] {
-                [] => reducer.add(state, &Value::Null, &Value::Null),
-                [slot] => reducer.add(state, value(slot).borrow(), &Value::Null),
-                [slot, order, ..] => {
-                    reducer.add(state, value(slot).borrow(), value(order).borrow())
-                }
-            };
-            if bytes > 0 {
-                cx.retain(bytes)?;
-            }
-        }
-        Ok(())
     }
 
     /// Returns one row per group: its key, and then the results of the reducers.
@@ -189,4 +189,20 @@ impl Grouping {
         self.by_key.insert(self.identity[..].into(), self.groups.len() - 1);
         Ok(self.groups.len() - 1)
     }
+}
+
+/// Adds the `value` of each slot to the state of a reducer.
+#[inline]
+fn reduce<V: Borrow<Value>>(
+    (slots, reducer): (&[usize], &Reducer),
+    state: &mut Accumulator,
+    value: impl Fn(usize) -> V,
+    cx: &mut Context<'_>,
+) -> Result<(), Error> {
+    let bytes = match *slots {
+        [] => reducer.add(state, &Value::Null, &Value::Null),
+        [slot] => reducer.add(state, value(slot).borrow(), &Value::Null),
+        [slot, order, ..] => reducer.add(state, value(slot).borrow(), value(order).borrow()),
+    };
+    if bytes > 0 { cx.retain(bytes) } else { Ok(()) }
 }

@@ -393,7 +393,12 @@ impl Aggregation {
         };
         let sources: Option<Vec<Indexed>> = before.iter().enumerate().map(source).collect();
         let (Some(sources), Some(view)) = (sources, &self.view) else { return Ok(()) };
-        grouping.add_indexed((view, &self.queries[0]), &sources, self.matches.drain(..), cx)
+        for matches in
+            Vec::from(std::mem::take(&mut self.matches)).chunk_by(|a, b| a.0.part == b.0.part)
+        {
+            grouping.add_indexed((view, &self.queries[0]), &sources, matches, cx)?;
+        }
+        Ok(())
     }
 
     /// Passes a batch through a stage that keeps no rows.

@@ -136,11 +136,21 @@ impl Reducer {
     /// Adds the values of the properties in one row. Returns the bytes by which `state` has grown.
     #[inline(always)]
     pub(super) fn add(&self, state: &mut Accumulator, value: &Value, order: &Value) -> usize {
-        let Accumulator::Moments { rows, count, result, mean, squares } = state else {
+        if !matches!(state, Accumulator::Moments { .. }) {
             return self.keep(state, value, order);
+        }
+        self.add_number(state, value.to_number());
+        0
+    }
+
+    /// Like [`Reducer::add`], for [`Accumulator::Moments`].
+    #[inline(always)]
+    pub(super) fn add_number(&self, state: &mut Accumulator, number: Option<f64>) {
+        let Accumulator::Moments { rows, count, result, mean, squares } = state else {
+            unreachable!("the reducer keeps no values")
         };
         *rows += 1;
-        let Some(number) = value.to_number() else { return 0 };
+        let Some(number) = number else { return };
         *count += 1;
         *result = match self.kind {
             Kind::Min | Kind::Max if *count == 1 => number,
@@ -153,7 +163,6 @@ impl Reducer {
             *mean += difference / *count as f64;
             *squares += difference * (number - *mean);
         }
-        0
     }
 
     /// Like [`Reducer::add`], for the reducers that keep values.

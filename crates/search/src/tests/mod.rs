@@ -363,3 +363,39 @@ fn numbers_are_formatted_as_in_c() {
     }
     assert_eq!(value::format_exact(1_700_000_000.123_456), "1700000000.123456");
 }
+
+#[test]
+fn groups_from_columns_are_the_same_as_groups_from_rows() {
+    let (rng, mut keys) = (&mut StdRng::seed_from_u64(4), Keys::default());
+    let mut view = empty_view(SCHEMA);
+    for count in [700, 1, 300] {
+        let change = |_| (format!("k{}", rng.random_range(0..2000)), Model::random(rng).source());
+        view = keys.write(view, (0..count).map(change).collect());
+    }
+    let name = |text: &str| Name::from(text.as_bytes());
+    let reducer = |line: &str| {
+        let words = Vec::from_iter(line.split(' ').map(str::as_bytes));
+        (Reducer::parse(words[0], Words(&words[1..])).expect("a reducer"), name(line))
+    };
+    let reducers = ["COUNT", "AVG n", "MIN n", "SUM s", "QUANTILE n 0.3", "FIRST_VALUE __key BY n"];
+    for by in ["", "s", "n", "s n"] {
+        // Any earlier step makes the pipeline build rows.
+        let [columns, rows] = [None, Some(Step::Limit { offset: 0, count: 9999 })].map(|first| {
+            let group = Step::Group(
+                by.split_whitespace().map(name).collect(),
+                reducers.map(reducer).into(),
+            );
+            let (query, steps) =
+                (parse(&view, "*").expect("a query"), first.into_iter().chain([group]));
+            let mut pipeline =
+                Aggregation::new(view.definition(), query, steps.collect(), (None, false))
+                    .expect("a pipeline");
+            let cx = &mut Context::new(&mut keys, usize::MAX);
+            pipeline
+                .run(view.clone(), cx)
+                .and_then(|()| pipeline.read(usize::MAX, cx))
+                .expect("rows")
+        });
+        assert_eq!(columns, rows, "{by}");
+    }
+}
