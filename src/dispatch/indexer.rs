@@ -78,7 +78,7 @@ pub fn propagate_index_flush(server: &Server, ks: &mut Keyspace<'_>) {
 }
 
 /// Removes all definitions with their versions, which must not reach the next cluster of this node.
-/// The caller holds the global barrier.
+/// Called at a reset, and before the node imports its first slot. The caller holds the global barrier.
 pub fn forget_indexes(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
     server.search.unsynced_flush.lock().take();
     server.search.unknown_since.lock().take();

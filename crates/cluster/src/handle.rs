@@ -17,10 +17,14 @@ use tokio::sync::Notify;
 use tsubame_base::shard::AtomicSlotSet;
 
 use super::SlotSet;
+use super::node_id::NodeId;
 use super::nodes_conf::NodesFile;
 use super::settings::Millis;
 use super::slot_map::SlotMap;
 use super::state::{BACKPRESSURE_BYTES, Cluster, Output};
+
+/// An owner of slots is new for the node timeout, but at least for this long.
+const NEW_OWNER_MS_MIN: Millis = 15_000;
 
 /// A thread-safe handle to the cluster state machine, the slot map and `nodes.conf`.
 pub struct ClusterHandle {
@@ -73,6 +77,24 @@ struct Shared {
     owned_slots: SlotSet,
     /// The serial of the last state in which this node gained slots, until that state is synced.
     unsynced_claim: Option<u64>,
+    /// When this node took its first slot from another shard.
+    first_slot_at: Millis,
+    /// The nodes that have owned slots since before that.
+    earlier_owners: Vec<NodeId>,
+}
+
+impl Shared {
+    /// Called after each change of the slot map, with the previous one.
+    fn track_earlier_owners(&mut self, before: &SlotMap, now: Millis) {
+        let cluster = &self.cluster;
+        let is_taken = self.owned_slots.iter().next().is_some_and(|it| before.owner(it).is_some());
+        if is_taken && before.is_primary() && !before.owns_slots() {
+            let others = cluster.nodes().map(|it| it.1.id).filter(|id| id != before.my_id());
+            (self.first_slot_at, self.earlier_owners) = (now, others.collect());
+        }
+        self.earlier_owners
+            .retain(|id| cluster.find(id).is_some_and(|key| !cluster.node(key).slots.is_empty()));
+    }
 }
 
 /// `nodes.conf`, with the serial numbers of the last written and the last fsynced state.
@@ -95,6 +117,8 @@ impl ClusterHandle {
             shared: Mutex::new(Shared {
                 owned_slots: cluster.myself().slots.clone(),
                 unsynced_claim: None,
+                first_slot_at: 0,
+                earlier_owners: Vec::new(),
                 cluster,
                 outputs: VecDeque::new(),
                 save_serial: 0,
@@ -262,7 +286,8 @@ impl ClusterHandle {
 
     /// The part of [`Self::apply`] after the change. It is not generic, so it is compiled once.
     fn finish_change(&self, mut shared: MutexGuard<'_, Shared>, now: Millis) -> Option<bool> {
-        let Shared { cluster, outputs, save_serial, owned_slots, unsynced_claim } = &mut *shared;
+        let Shared { cluster, outputs, save_serial, owned_slots, unsynced_claim, .. } =
+            &mut *shared;
         let new_outputs = cluster.flush(now);
         let save = new_outputs.iter().find_map(|output| match output {
             Output::Save { fsync } => Some(*fsync),
@@ -286,6 +311,7 @@ impl ClusterHandle {
                 self.slot_changes.fetch_add(1, Ordering::SeqCst);
             }
             owned_slots.clone_from(slots);
+            shared.track_earlier_owners(&self.map.load(), now);
             if matches!(SAVE_MODE.get(), SaveMode::Immediate) {
                 self.fsync_gained_slots(&mut shared);
             }
@@ -301,6 +327,15 @@ impl ClusterHandle {
     /// Returns a number that stays the same while this node neither gains, loses nor moves a slot.
     pub fn slot_changes(&self) -> u64 {
         self.slot_changes.load(Ordering::SeqCst)
+    }
+
+    /// Returns `true` if this node has received its first slot so recently that other nodes may not
+    /// know it. It never holds for all owners of slots, because it requires an earlier one.
+    pub fn is_new_owner(&self) -> bool {
+        let shared = self.shared.lock();
+        let elapsed = (self.clock)().steady.saturating_sub(shared.first_slot_at);
+        !shared.earlier_owners.is_empty()
+            && elapsed < shared.cluster.settings().node_timeout.max(NEW_OWNER_MS_MIN)
     }
 
     /// Writes and fsyncs `nodes.conf` if this node has gained slots. This must precede their

@@ -1,6 +1,6 @@
 //! CLUSTER subcommands that change slot ownership.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tsubame_base::protocol::{Args, OwnedArgs, parse_i64};
 use tsubame_cluster::state::{AdminError, SetSlot};
@@ -9,9 +9,9 @@ use tsubame_storage::keyspace::Keyspace;
 use super::{cluster, has_keys, keys_in_slot, range_arg, slot_arg};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, PendingReply,
-    Run, WaitReason, WaitTarget, search,
+    Run, WaitReason, WaitTarget,
 };
-use crate::dispatch::{Pool, spawn_on_pool};
+use crate::dispatch::forget_indexes;
 use crate::server::Server;
 
 /// How long CLUSTER SETSLOT waits for replicas if no TIMEOUT is given.
@@ -258,7 +258,7 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         }
         () => {}
     }
-    let is_replicated = prepare_set_slot(cx, args, (slot, action), timeout_ms)?;
+    let is_replicated = replicate_first(cx, args, (slot, action), timeout_ms)?;
     let is_top_level = cx.pending_reply.is_some();
     // Wait for offloaded commands: they would reattach entries to a slot that we no longer own.
     cx.with_barrier(|ks| {
@@ -277,6 +277,9 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         delete_stale_keys(server, ks, slot);
         let map = cluster.map();
         if result.is_ok() && (map.is_open(slot) || map.is_owned_by_my_shard(slot)) {
+            if !before.owns_slots() && !before.has_open_slots() {
+                forget_indexes(server, ks);
+            }
             ks.propagate_empty_slot(slot);
             if is_top_level {
                 ks.effects.log.end_transaction();
@@ -293,9 +296,9 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Propagates the command and waits for the replicas before it is applied, so that a replica can
-/// continue the migration if this node fails. Before its first slot, the node also gets the search
-/// definitions. Returns `false` if there is nothing to wait for or the client cannot block.
-fn prepare_set_slot(
+/// continue the migration if this node fails. Returns `false` if there are no replicas or the
+/// client cannot block.
+fn replicate_first(
     cx: &mut ManualCx<'_>,
     args: &Args<'_>,
     (slot, action): (u16, SetSlot<'_>),
@@ -309,12 +312,10 @@ fn prepare_set_slot(
         return pending.outcome().ok_or(WaitReason::Completion)?.result.clone().map(|()| true);
     }
     let replicas = server.replication.count_acked(0, false);
-    let (cluster, map) = cluster(server).map(|it| (it, it.map()))?;
-    let is_first_slot =
-        matches!(action, SetSlot::Node(id) if id == map.my_id().as_bytes()) && !map.owns_slots();
-    if replicas == 0 && !is_first_slot {
+    if replicas == 0 {
         return Ok(false);
     }
+    let cluster = cluster(server)?;
     cx.with_barrier(|ks| {
         let keys = keys_in_slot(ks, slot);
         cluster.with(|cluster, _| cluster.check_set_slot(slot, action, keys))?;
@@ -329,22 +330,7 @@ fn prepare_set_slot(
             replicas: replicas as u64,
             local: None,
         };
-        let (time_limit, started) = (Duration::from_millis(timeout_ms), Instant::now());
-        if !is_first_slot {
-            server.replication.wait_for_replicas(target, time_limit, completion);
-            return Ok(());
-        }
-        let shared = server.clone();
-        spawn_on_pool(server, Pool::Coordinator, move |server| {
-            // This fails if an owner is down or is not a Tsubame server. The slot must move anyway.
-            _ = search::sync_while(&shared, &mut || {
-                started.elapsed() < time_limit && !server.is_stopping()
-            });
-            match replicas {
-                0 => completion.complete(server, Ok(())),
-                _ => server.replication.wait_for_replicas(target, time_limit, completion),
-            }
-        });
+        server.replication.wait_for_replicas(target, Duration::from_millis(timeout_ms), completion);
         Ok(())
     })?;
     Ok(true)

@@ -24,7 +24,6 @@ use tsubame_search::Name;
 
 pub use self::suggestions::TYPE as SUGGESTIONS_TYPE;
 pub use self::sync::cron;
-pub(super) use self::sync::sync_while;
 use super::value_types::Module;
 use super::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group};
 use crate::server::Server;

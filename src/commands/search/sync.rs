@@ -1,8 +1,7 @@
 //! Keeps the catalog the same on all primaries of a cluster. Replicas follow their primaries.
 //!
 //! A node compares its catalog with the others before and after it changes it, when it misses an
-//! index or finds a different one during a query, and after the slot map has changed. It receives the
-//! entries before its first slot.
+//! index or finds a different one during a query, and after the slot map has changed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -166,7 +165,7 @@ pub(super) fn sync(server: &Arc<Server>) -> CommandResult {
 }
 
 /// Like [`sync`], but fails if `is_wanted` returns `false` while it waits for another node.
-pub(in crate::commands) fn sync_while(
+pub(super) fn sync_while(
     server: &Arc<Server>,
     is_wanted: &mut dyn FnMut() -> bool,
 ) -> CommandResult {
@@ -423,7 +422,8 @@ fn receive(server: &Arc<Server>, ks: &mut Keyspace<'_>, mut entries: Entries) ->
     let flush = server.search.unsynced_flush.lock().clone();
     let ids = server.search.announced.lock().clone();
     let is_announced = |id: u64| ids.contains(&id) || ids.contains(&!id);
-    if server.sharding().is_some_and(|it| it.map().owns_slots())
+    // A new owner has missed announcements. The earlier owners check the entries for it.
+    if server.sharding().is_some_and(|it| it.map().owns_slots() && !it.is_new_owner())
         && entries.resolve_conflicts(&server.search.catalog().entries(), &is_announced)
     {
         server.search.synced_map_version.store(0, Ordering::Relaxed);

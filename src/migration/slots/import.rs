@@ -426,7 +426,6 @@ impl Import {
                 {
                     return Err(ImportError::Demoted);
                 }
-                // The source sends the search definitions. Older ones may be from another cluster.
                 if is_first_import(&executor.server) {
                     forget_indexes(&executor.server.clone(), &mut executor.keyspace(0));
                 }

@@ -9,6 +9,16 @@ use tsubame_search::Definition;
 use super::catalog::with_words;
 use super::entries::{Entries, Entry, UNVERSIONED, Version, extended, lineage};
 
+/// What an entry defines, in the order of precedence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    /// An index or a dictionary.
+    Permanent,
+    Alias,
+    Temporary,
+    Deleted,
+}
+
 impl Entries {
     /// Replaces the harmful ones among these entries of another node. `own` are those of a node that
     /// owns slots, and `is_announced` takes the ID of a change. Returns `true` if any was replaced.
@@ -28,7 +38,7 @@ impl Entries {
                      that name, probably in another cluster"
                 );
                 *entry = (extended(lineage(&own.0), (time, version(own).1)), own.1.clone());
-            } else if is_temporary(entry) && !is_expected(entry, own, is_announced) {
+            } else if kind(entry) == Kind::Temporary && !is_expected(entry, own, is_announced) {
                 tracing::warn!(
                     "Dropping the TEMPORARY index {name} and keeping its documents: this node has no \
                      record of its creation"
@@ -49,8 +59,9 @@ impl Entries {
 fn takes_precedence(own: &Entry, other: &Entry) -> bool {
     let (ours, theirs) = (lineage(&own.0), lineage(&other.0));
     let is_related = ours.iter().any(|(_, id)| theirs.iter().any(|it| it.1 == *id));
-    let is_permanent = |entry: &Entry| !entry.1.is_empty() && !is_temporary(entry);
-    !is_related && is_permanent(own) && (!is_permanent(other) || ours.last() < theirs.last())
+    !is_related
+        && kind(own) < Kind::Temporary
+        && (kind(own), ours.last()) < (kind(other), theirs.last())
 }
 
 /// Returns `true` if this node has the index already, or if its creation was announced.
@@ -61,12 +72,15 @@ fn is_expected(entry: &Entry, own: Option<&Entry>, is_announced: &dyn Fn(u64) ->
         || creation.is_some_and(|(_, id)| is_announced(*id))
 }
 
-fn is_temporary((_, statements): &Entry) -> bool {
-    let has_timer = |words: &[&[u8]]| match words {
-        [b"FT.CREATE", _, words @ ..] => Ok(Definition::without_timer(words).is_some()),
-        _ => Ok(false),
+fn kind((_, statements): &Entry) -> Kind {
+    let kind = |words: &[&[u8]]| match words {
+        [b"FT.CREATE", _, words @ ..] if Definition::without_timer(words).is_some() => {
+            Ok(Kind::Temporary)
+        }
+        [b"FT.ALIASADD", ..] => Ok(Kind::Alias),
+        _ => Ok(Kind::Permanent),
     };
-    statements.first().is_some_and(|it| with_words(it.to_vec(), has_timer) == Ok(true))
+    statements.first().and_then(|it| with_words(it.to_vec(), kind).ok()).unwrap_or(Kind::Deleted)
 }
 
 fn version(entry: &Entry) -> Version {
@@ -81,24 +95,21 @@ mod tests {
     use super::*;
     use crate::server::search::Catalog;
 
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    enum State {
-        Deleted,
-        Temporary,
-        Permanent,
+    fn kinds() -> impl Strategy<Value = Kind> {
+        proptest::sample::select(
+            &[Kind::Permanent, Kind::Alias, Kind::Temporary, Kind::Deleted][..],
+        )
     }
 
-    fn states() -> impl Strategy<Value = State> {
-        prop_oneof![Just(State::Deleted), Just(State::Temporary), Just(State::Permanent)]
-    }
-
-    /// Replaces the index `i`. `number` is the time and the ID of the change.
-    fn change(catalog: &mut Catalog, state: State, number: u64) -> Entries {
+    /// Replaces the definition of `i`. `number` is the time and the ID of the change.
+    fn change(catalog: &mut Catalog, kind: Kind, number: u64) -> Entries {
         let before = catalog.entries();
-        catalog.get(b"i").cloned().iter().for_each(|index| catalog.remove(index));
-        let option = if state == State::Temporary { "TEMPORARY 9" } else { "" };
+        (catalog.indexes, catalog.aliases) = Default::default();
+        let option = if kind == Kind::Temporary { "TEMPORARY 9" } else { "" };
         let line = format!("{option} SCHEMA f{number} TAG");
-        if state != State::Deleted {
+        if kind == Kind::Alias {
+            catalog.aliases.insert(b"i"[..].into(), line.as_bytes().into());
+        } else if kind != Kind::Deleted {
             let words = Vec::from_iter(line.split_whitespace().map(str::as_bytes));
             catalog.create(b"i", &words).expect("the definition is valid");
         }
@@ -119,7 +130,7 @@ mod tests {
     fn creation_that_a_node_has_rejected_counts_as_lost() {
         for (announced, is_accepted) in [(1, true), (2, false)] {
             let (mut creator, mut other) = Default::default();
-            let changes = change(&mut creator, State::Temporary, 1);
+            let changes = change(&mut creator, Kind::Temporary, 1);
             receive(&mut other, creator.entries(), &[announced]);
             receive(&mut creator, other.entries(), &[]);
             assert_eq!([creator.includes(&changes), other.get(b"i").is_some()], [is_accepted; 2]);
@@ -129,12 +140,12 @@ mod tests {
     proptest! {
         #[test]
         fn clusters_that_meet_converge_without_harm(
-            changes in vec((0..3usize, states()), 1..12),
+            changes in vec((0..3usize, kinds()), 1..12),
             messages in vec((0..6usize, 0..6usize), 0..30),
         ) {
             let mut clusters: [Catalog; 3] = Default::default();
-            for (number, (cluster, state)) in (1..).zip(changes) {
-                change(&mut clusters[cluster], state, number);
+            for (number, (cluster, kind)) in (1..).zip(changes) {
+                change(&mut clusters[cluster], kind, number);
             }
             let mut nodes = [&clusters[..], &clusters].concat();
             let rounds = (0..4 * 36).map(|it| (it / 6 % 6, it % 6));
@@ -153,14 +164,14 @@ mod tests {
 
         #[test]
         fn outdated_node_never_restores_its_definition(
-            changes in vec(states(), 1..80),
+            changes in vec(kinds(), 1..80),
             is_versioned: bool,
         ) {
             let mut current = Catalog::default();
-            change(&mut current, State::Permanent, 1);
+            change(&mut current, Kind::Permanent, 1);
             current.versions.retain(|_, _| is_versioned);
             let mut outdated = current.clone();
-            (2..).zip(changes).for_each(|(number, state)| _ = change(&mut current, state, number));
+            (2..).zip(changes).for_each(|(number, kind)| _ = change(&mut current, kind, number));
             receive(&mut outdated, current.entries(), &[]);
             prop_assert_eq!(digest(&outdated, false), digest(&current, false));
         }

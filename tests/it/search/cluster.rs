@@ -109,7 +109,7 @@ fn every_node_answers_like_a_single_server() {
 }
 
 /// Returns the definitions of a node in the form that `FT._MERGE` takes.
-fn entries(cluster: &Cluster, node: usize) -> Vec<u8> {
+pub(super) fn entries(cluster: &Cluster, node: usize) -> Vec<u8> {
     let reply = cluster.nodes[node].client().call(&["FT._CATALOG", "0"]);
     let Reply::Bulk(bytes) = reply else { panic!("{reply}") };
     bytes
@@ -213,7 +213,7 @@ fn flush_of_every_primary_deletes_the_definitions() {
 }
 
 /// Moves the slot of the key `b`, which node 0 has at first, and waits until all nodes know.
-fn move_slot(cluster: &Cluster, from: usize, to: usize) {
+pub(super) fn move_slot(cluster: &Cluster, from: usize, to: usize) {
     let (slot, id) = (key_slot(b"b"), cluster.id(to));
     let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}");
     cluster.wait_for_reply(from, &line, "+OK");
@@ -277,9 +277,7 @@ fn flush_counts_for_the_definitions_that_a_new_primary_has_not_received() {
         run(&mut cluster.nodes[0].client(), &[CREATE, temporary, "FT.ALIASADD a t"]);
         let new = add_primary(&mut cluster);
         assert_eq!(cluster.call(new, "ACL SETUSER default -ft._merge"), "+OK");
-        assert_eq!(cluster.call(0, "ACL SETUSER default -ft._catalog"), "+OK");
         move_slot_by_keys(&cluster, new, || ());
-        assert_eq!(cluster.call(0, "ACL SETUSER default +ft._catalog"), "+OK");
         assert!(cluster.call(new, "INFO search").contains("of_indexes:0"));
         flushed.iter().for_each(|node| assert_eq!(cluster.call(*node, "FLUSHALL"), "+OK"));
         assert_eq!(cluster.call(new, "ACL SETUSER default +ft._merge"), "+OK");

@@ -1,6 +1,10 @@
 //! Definitions when nodes join or leave a cluster, and when two clusters meet.
 
-use super::cluster::{CREATE, add_primary, form, move_slot_by_keys, wait_for_owner};
+use tsubame_storage::keyspace::key_slot;
+
+use super::cluster::{
+    CREATE, add_primary, entries, form, move_slot, move_slot_by_keys, wait_for_owner,
+};
 use super::{keys, run};
 use crate::strong::Cluster;
 use crate::support::commands::{assert_replies, call};
@@ -61,10 +65,46 @@ fn clusters_that_meet_keep_their_keys_and_their_older_definitions() {
 fn temporary_index_of_a_joining_node_is_dropped_without_documents() {
     let (ours, theirs) = (form(1, 1, ""), form(1, 1, ""));
     run(&mut ours.nodes[0].client(), &["HSET b g x"]);
+    run(
+        &mut theirs.nodes[0].client(),
+        &["CLUSTER FLUSHSLOTS", "FT.CREATE t TEMPORARY 1 SCHEMA g TAG"],
+    );
+    let cluster = meet(ours, theirs);
+    [1, 0].into_iter().for_each(|node| cluster.wait_for_reply(node, "FT._LIST", "[]"));
+    assert_eq!(cluster.call(0, "DBSIZE"), ":1");
+}
+
+#[test]
+fn some_node_rejects_a_foreign_temporary_index_while_slots_move_to_a_new_one() {
+    let (mut cluster, theirs) = (form(1, 1, ""), form(1, 1, ""));
+    let new = add_primary(&mut cluster);
+    let assert_rejected = |name: &str| {
+        run(
+            &mut theirs.nodes[0].client(),
+            &[&format!("FT.CREATE {name} TEMPORARY 1000 SCHEMA g TAG")],
+        );
+        let reply = cluster.nodes[new].client().call(&[&b"FT._MERGE"[..], &entries(&theirs, 0)]);
+        assert_eq!(reply.to_string(), r#""""#);
+        assert_eq!(cluster.call(new, "FT._LIST"), "[]", "{name}");
+    };
+    move_slot(&cluster, 0, new);
+    assert_rejected("by-the-earlier-owner");
+    let (slot, id) = (key_slot(b"b"), cluster.id(new));
+    let rest =
+        format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 {} {} 16383 NODE {id}", slot - 1, slot + 1);
+    cluster.wait_for_reply(0, &rest, "+OK");
+    cluster.wait_for_reply(new, "EXISTS a", ":0");
+    assert_rejected("by-the-only-owner");
+}
+
+#[test]
+fn node_discards_its_definitions_before_it_imports_its_first_key() {
+    let (ours, theirs) = (form(1, 1, ""), form(1, 1, ""));
+    run(&mut ours.nodes[0].client(), &["ACL SETUSER default -ft._catalog"]);
     run(&mut theirs.nodes[0].client(), &[TEMPORARY, "CLUSTER FLUSHSLOTS"]);
     let cluster = meet(ours, theirs);
-    assert_eq!([1, 0].map(|node| cluster.call(node, "FT._LIST")), ["[]"; 2]);
-    assert_eq!(cluster.call(0, "DBSIZE"), ":1");
+    assert_eq!(cluster.call(1, "FT._LIST"), "[+t]");
+    move_slot_by_keys(&cluster, 1, || assert_eq!(cluster.call(1, "FT._LIST"), "[]"));
 }
 
 #[test]
@@ -107,7 +147,7 @@ fn definitions_from_before_and_during_a_migration_reach_the_log_of_its_target() 
 
 #[test]
 fn temporary_index_survives_a_first_slot_that_moves_key_by_key() {
-    let mut cluster = form(1, 1, "");
+    let mut cluster = form(1, 1, "--cluster-node-timeout 60000");
     let (new, source) = (add_primary(&mut cluster), &mut cluster.nodes[0].client());
     let migrate = format!("MIGRATE 127.0.0.1 {} b 0 60000", cluster.nodes[new].port);
     run(source, &["HSET b g x"]);
