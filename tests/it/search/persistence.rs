@@ -137,6 +137,22 @@ fn import_removes_the_definitions_that_its_source_drops_meanwhile() {
     assert_eq!(call(to, "FT._LIST"), "[+kept, +own, +renewed]");
 }
 
+#[test]
+fn import_keeps_the_definitions_of_its_target_when_the_source_alters_an_index() {
+    let (source, target) = (start(&[]), start(&[]));
+    let (from, to) = (&mut source.client(), &mut target.client());
+    run(from, &["FT.CREATE copied SCHEMA g TAG", "FT.CREATE own SCHEMA g TAG"]);
+    run(to, &["FT.CREATE own SCHEMA g TAG"]);
+    let tool = import::follow(&target, &source, "");
+    run(to, &["FT.ALIASADD alias copied"]);
+    run(from, &["FT.ALTER copied SCHEMA ADD later TAG", "FT.ALTER own SCHEMA ADD later TAG"]);
+    assert!(terminate(tool)["error"].to_string().contains("another search index"));
+    assert_eq!(
+        ["FT.INFO alias", "FT.INFO own"].map(|it| call(to, it).contains("later")),
+        [true, false]
+    );
+}
+
 /// A graph that is built again differs, because the scan finds the keys in another order.
 #[test]
 fn graph_of_a_vector_field_is_loaded_instead_of_being_built() {

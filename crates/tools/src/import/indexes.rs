@@ -119,13 +119,11 @@ pub(super) async fn check(
         return Ok(Some(problem));
     }
     for name in list(node).await?.unwrap_or_default() {
-        let (own, shown) = (read_index(node, &name).await?, name.escape_ascii());
+        let own = read_index(node, &name).await?;
         if let Some(wanted) = indexes.get(&name).filter(|_| !replaces)
             && own.is_none_or(|own| own.definition != wanted.definition)
         {
-            return Ok(Some(format!(
-                "the target has another search index \"{shown}\". Use --replace to overwrite it"
-            )));
+            return Ok(Some(conflict(&name)));
         }
     }
     Ok(None)
@@ -148,8 +146,8 @@ pub(crate) async fn check_timers(node: &Node) -> Result<Option<String>> {
 /// The indexes that an import has created or may replace, by name.
 pub(super) type Copied = BTreeMap<Bytes, Index>;
 
-/// Creates the indexes of the source on the target, in place of those with the same names. Removes the
-/// indexes, aliases and synonyms of `earlier` that the source no longer has.
+/// Creates the indexes of the source on the target. Only with `replaces` do they overwrite indexes that
+/// `earlier` lacks. Removes the indexes, aliases and synonyms of `earlier` that the source no longer has.
 pub(super) async fn copy(
     source: &Deployment,
     target: &Deployment,
@@ -166,10 +164,14 @@ pub(super) async fn copy(
     for (name, index) in &indexes {
         let own = if existing.contains(name) { read_index(node, name).await? } else { None };
         if own.as_ref().is_none_or(|own| own.definition != index.definition) {
-            if existing.contains(name) {
-                drop_index(node, name).await?;
+            if !existing.contains(name) {
+                create_index(node, name, index).await?;
+            } else if replaces || copied.contains_key(name) {
+                replace_index(node, name, index, &own.map(|it| it.aliases).unwrap_or_default())
+                    .await?;
+            } else {
+                return Err(Error::Other(conflict(name)));
             }
-            create_index(node, name, index).await?;
         }
         for alias in &index.aliases {
             call::<()>(node, "FT.ALIASUPDATE", [alias, name]).await?;
@@ -221,16 +223,26 @@ async fn remove_outdated_parts(node: &Node, name: &Bytes, old: &Index, new: &Ind
     };
     // No command removes a synonym.
     if !old.synonyms.iter().all(is_kept) {
-        drop_index(node, name).await?;
-        create_index(node, name, new).await?;
-        for alias in &own {
-            call::<()>(node, "FT.ALIASADD", [alias, name]).await?;
-        }
+        replace_index(node, name, new, &own).await?;
     }
     for alias in own.iter().filter(|it| old.aliases.contains(it) && !new.aliases.contains(it)) {
         call::<()>(node, "FT.ALIASDEL", [alias]).await?;
     }
     Ok(())
+}
+
+async fn replace_index(node: &Node, name: &Bytes, index: &Index, aliases: &[Bytes]) -> Result<()> {
+    drop_index(node, name).await?;
+    create_index(node, name, index).await?;
+    for alias in aliases {
+        call::<()>(node, "FT.ALIASADD", [alias, name]).await?;
+    }
+    Ok(())
+}
+
+fn conflict(name: &[u8]) -> String {
+    let name = name.escape_ascii();
+    format!("the target has another search index \"{name}\". Use --replace to overwrite it")
 }
 
 async fn create_index(node: &Node, name: &Bytes, index: &Index) -> Result<()> {
