@@ -133,6 +133,19 @@ impl Definition {
         Some([options, &[b"TEMPORARY", b"-1"], schema].concat())
     }
 
+    /// Checks the vector fields from position `first` on. This is separate from parsing, because the
+    /// files of earlier versions can have other values.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if an option of a graph is out of range.
+    pub fn check_graph_options(&self, first: usize) -> Result<(), Error> {
+        self.fields[first..].iter().try_for_each(|field| match field.kind {
+            FieldKind::Vector(options) => options.graph.check(),
+            _ => Ok(()),
+        })
+    }
+
     /// Parses the words up to and including `SCHEMA`.
     fn parse_options(words: &mut Words<'_>) -> Result<Self, Error> {
         check_size(*words)?;

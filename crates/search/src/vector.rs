@@ -134,6 +134,19 @@ impl VectorOptions {
 }
 
 impl GraphOptions {
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let name = match self {
+            Self { m: 0, .. } => "m",
+            Self { ef_construction: 0, .. } => "efConstruction",
+            Self { ef_runtime: 0, .. } => "efRuntime",
+            Self { epsilon, .. } if !(0.0..f64::INFINITY).contains(epsilon) => "epsilon",
+            _ => return Ok(()),
+        };
+        Err(invalid!(
+            "Bad arguments for vector similarity HNSW index {name}: Value is outside acceptable bounds"
+        ))
+    }
+
     /// Returns `false` if the next word is not an option of the algorithm.
     fn parse_option(
         &mut self,

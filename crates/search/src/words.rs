@@ -30,9 +30,11 @@ impl<'a> Words<'a> {
         self.0.split_off_first().copied().ok_or_else(missing)
     }
 
-    /// Returns the next word as a non-negative integer.
+    /// Returns the next word as a non-negative integer. It may end with `.0`, as a float of a client does.
     pub fn integer(&mut self, option: &str) -> Result<usize, Error> {
-        let parsed = str::from_utf8(self.value(option)?).ok().and_then(|it| it.parse().ok());
+        let word = self.value(option)?;
+        let digits = word.strip_suffix(b".0").unwrap_or(word);
+        let parsed = str::from_utf8(digits).ok().and_then(|it| it.parse().ok());
         parsed.ok_or_else(|| bad_argument(option, WRONG_TYPE))
     }
 

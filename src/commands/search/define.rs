@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_base::sys::unix_ms;
-use tsubame_search::{Name, Words};
+use tsubame_search::{Definition, Name, Words};
 use tsubame_storage::keyspace::{Key, Keyspace, SEARCH_DB};
 
 use super::attempt::{building_error, poll_pool, start_on_pool};
@@ -316,6 +316,9 @@ fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     let index = edit.catalog.create(args.at(1), &args.from(2).iter().collect::<Vec<_>>())?;
     edit.check(args, &index, index.definition().idle_max.is_some())?;
+    if !edit.origin.is_replay() {
+        index.definition().check_graph_options(0)?;
+    }
     edit.skips_scan = index.definition().skips_scan;
     start_index(edit.server, edit.ks, &index, edit.skips_scan);
     Ok(())
@@ -338,7 +341,8 @@ pub(super) fn start_index(server: &Server, ks: &mut Keyspace<'_>, index: &Index,
 }
 
 fn alter(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
-    edit.check(args, edit.catalog.get(args.at(1)).ok_or(CatalogError::NoIndex)?, false)?;
+    let index = edit.catalog.get(args.at(1)).ok_or(CatalogError::NoIndex)?;
+    edit.check(args, index, false)?;
     let words: Vec<&[u8]> = args.from(2).iter().collect();
     let mut words = Words(&words);
     edit.skips_scan = words.eat("SKIPINITIALSCAN");
@@ -346,6 +350,10 @@ fn alter(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(error("ALTER must be followed by SCHEMA"));
     } else if !words.eat("ADD") {
         return Err(error("Unknown action passed to ALTER SCHEMA"));
+    }
+    if !edit.origin.is_replay() {
+        let old = index.definition();
+        Definition::clone(&old).with_fields(words)?.check_graph_options(old.fields.len())?;
     }
     if edit.skips_scan {
         edit.server.search.apply_queues(edit.ks.store);

@@ -57,7 +57,7 @@ impl<'a> CommonOptions<'a> {
         } else if words.eat("INFIELDS") {
             query.fields = Some(words.counted("INFIELDS")?.0).filter(|it| !it.is_empty());
         } else if words.eat("INKEYS") {
-            query.keys = Some(words.counted("INKEYS")?.0).filter(|it| !it.is_empty());
+            query.keys = Some(words.counted("INKEYS")?.0);
         } else if words.eat("SCORER") {
             self.scorer = parse_scorer(words)?;
         } else if words.eat("TIMEOUT") {

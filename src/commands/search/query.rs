@@ -114,6 +114,16 @@ pub(super) fn search(
             "Cannot use highlight/summarize because NOOFFSETS or NOHL was specified at index level",
         ));
     }
+    let fields = [options.highlight.map(|it| it.fields), options.summary.map(|it| it.fields)];
+    let is_unknown = |name: &&&[u8]| {
+        index.definition().fields.iter().all(|it| *it.name != ***name && *it.identifier != ***name)
+    };
+    if options.properties.is_none()
+        && !options.has_no_content
+        && let Some(name) = fields.into_iter().flatten().flatten().find(is_unknown)
+    {
+        return Err(error(format_args!("No such property `{}`", name.escape_ascii())));
+    }
     let mut search = Search {
         query: options.common.finish(attempt, &index, (args.at(2), reply.is_resp3()))?,
         scorer: options.common.scorer,

@@ -65,6 +65,8 @@ fn every_node_answers_like_a_single_server() {
         "FT.AGGREGATE i * GROUPBY 1 @g REDUCE AVG 1 @n REDUCE COUNT_DISTINCT 1 @t SORTBY 1 @g",
         "FT.AGGREGATE i word1 ADDSCORES SORTBY 2 @n DESC MAX 3 LOAD 1 @g",
         "FT.HYBRID i SEARCH word2 VSIM @v $v COMBINE LINEAR 2 WINDOW 5 LOAD 2 @__score @n PARAMS 2 v A",
+        "FT.AGGREGATE i wo*|@g:{tag1} SORTBY 2 @n DESC APPLY matched_terms() AS m",
+        "FT.AGGREGATE i wo* APPLY matched_terms() AS m GROUPBY 1 @m REDUCE COUNT 0 SORTBY 1 @m",
         "FT.TAGVALS i g",
         "FT.SPELLCHECK i wordx|common TERMS INCLUDE d",
     ] {

@@ -83,6 +83,8 @@ pub struct Aggregation {
 enum Stage {
     /// Copies a value that the index has to a slot.
     Indexed(Indexed, usize),
+    /// Stores the list of the terms by which the document matches in a slot.
+    MatchedTerms(usize),
     /// Reads properties of the document into slots. The flag also reads all other fields.
     Load(Vec<(Name, usize)>, bool),
     /// An expression with the slots of its properties, and the slot of its result. Without that,
@@ -422,6 +424,15 @@ impl Aggregation {
                     row.set(*slot, value);
                 }
             }
+            Stage::MatchedTerms(slot) => match &self.view {
+                Some(view) => {
+                    let addresses =
+                        Vec::from_iter(rows.iter().filter_map(|it| Some(it.document?.0)));
+                    let lists = self.queries[0].matched_terms(view, &addresses, cx)?;
+                    rows.iter_mut().zip(lists).for_each(|(row, list)| row.set(*slot, Some(list)));
+                }
+                None => rows.iter_mut().for_each(|row| row.set(*slot, row.prefetched(*slot))),
+            },
             Stage::Load(properties, loads_all) => match &self.view {
                 Some(view) => {
                     load(view, &self.queries, (properties, *loads_all, self.projection), rows, cx)?

@@ -82,16 +82,21 @@ pub(super) fn plan<'a>(
 /// Moves a limit behind the sort that directly follows it, and derives the size of each sort from
 /// the next limit.
 fn arrange_limits(steps: &mut [Step]) -> Result<(), Error> {
+    let others = steps.iter().filter(|step| !matches!(step, Step::Limit { .. }));
+    if others
+        .clone()
+        .zip(others.skip(1))
+        .any(|it| matches!(it, (Step::Sort { .. }, Step::Sort { .. })))
+    {
+        return Err(invalid!(
+            "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step"
+        ));
+    }
     for index in 1..steps.len() {
         match steps[index - 1..=index] {
             [Step::Limit { .. }, Step::Sort { .. }] => steps.swap(index - 1, index),
             // As in Redis, the limit replaces `MAX`.
             [Step::Sort { ref mut max, .. }, Step::Limit { .. }] => *max = None,
-            [Step::Sort { .. }, Step::Sort { .. }] => {
-                return Err(invalid!(
-                    "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step"
-                ));
-            }
             _ => {}
         }
     }
@@ -184,7 +189,10 @@ impl Plan<'_> {
     }
 
     fn add_expression(&mut self, expression: Expression, name: Option<&[u8]>) -> Result<(), Error> {
-        let inputs = expression.properties().iter().map(|it| self.resolve(it));
+        let inputs = expression.properties().iter().map(|name| match &**name {
+            Expression::MATCHED_TERMS => self.add_matched_terms(),
+            name => self.resolve(name),
+        });
         let inputs = inputs.collect::<Result<_, _>>()?;
         let output = name.map(|name| self.slot(name)).transpose()?;
         self.stages.push(Stage::Evaluate(expression, inputs, output));
@@ -217,6 +225,15 @@ impl Plan<'_> {
             (None, false) => {}
         }
         Err(invalid!("Property `{}` not loaded nor in pipeline", shown(name)))
+    }
+
+    fn add_matched_terms(&mut self) -> Result<usize, Error> {
+        let slot = self.slot(Expression::MATCHED_TERMS)?;
+        if !self.hidden.contains(&slot) {
+            self.hidden.push(slot);
+            self.stages.extend((!self.is_grouped).then_some(Stage::MatchedTerms(slot)));
+        }
+        Ok(slot)
     }
 
     fn add_indexed(&mut self, indexed: Indexed, name: &[u8]) -> Result<usize, Error> {

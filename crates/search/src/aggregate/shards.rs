@@ -138,7 +138,11 @@ impl Aggregation {
         let later = self.stages.iter().enumerate().skip(split);
         let later = later.take_while(|it| !matches!(it.1, Stage::Group(..)));
         let readers = Vec::from_iter(
-            later.filter(|it| matches!(it.1, Stage::Indexed(..) | Stage::Load(..))).map(|it| it.0),
+            later
+                .filter(|it| {
+                    matches!(it.1, Stage::Indexed(..) | Stage::MatchedTerms(_) | Stage::Load(..))
+                })
+                .map(|it| it.0),
         );
         let (mut rest, mut kept) = (candidates.into_iter().peekable(), Vec::new());
         while rest.peek().is_some() {

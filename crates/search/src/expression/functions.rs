@@ -23,6 +23,8 @@ const DEFAULT_TIME_FORMAT: &[u8] = b"%FT%TZ";
 pub(super) enum Function {
     /// Evaluates only one of its branches.
     Case,
+    /// The parser adds the list of all terms as its first argument.
+    MatchedTerms,
     /// Its result is NaN for a string that is not a number.
     Math(fn(f64) -> f64),
     /// Its result is null for anything that is not a time.
@@ -72,6 +74,7 @@ impl Function {
             b"contains" => return Some((Self::Strict(contains), 2..=2)),
             b"format" => return Some((Self::Any(format), 1..=usize::MAX)),
             b"geodistance" => return Some((Self::Strict(geodistance), 2..=4)),
+            b"matched_terms" => return Some((Self::MatchedTerms, 0..=1)),
             b"parsetime" => return Some((Self::Strict(parse_time), 2..=2)),
             b"split" => return Some((Self::Strict(split), 1..=3)),
             b"startswith" => return Some((Self::Strict(starts_with), 2..=2)),
@@ -87,6 +90,10 @@ impl Function {
             Self::Case => unreachable!("the caller evaluates the branches"),
             Self::Any(function) => function(arguments),
             _ if arguments.iter().any(Value::is_null) => Ok(Value::Null),
+            Self::MatchedTerms => matched_terms(arguments),
+            Self::Strict(_) if arguments.iter().any(|it| matches!(it, Value::List(_))) => {
+                Err(invalid!("Invalid type: the function takes a string or a number, not a list"))
+            }
             Self::Strict(function) => function(arguments),
             Self::Math(function) => {
                 Ok(Value::Number(arguments[0].to_number().map_or(f64::NAN, function)))
@@ -108,6 +115,17 @@ fn time(value: &Value) -> Option<DateTime<Utc>> {
 
 fn round_down(time: DateTime<Utc>, seconds: i64) -> i64 {
     time.timestamp() / seconds * seconds
+}
+
+/// Takes a list, and optionally the most items to return. 0 means all.
+fn matched_terms(arguments: &[Value]) -> Result<Value, Error> {
+    let count = arguments.get(1).map(number).transpose()?.filter(|it| *it >= 1.0);
+    Ok(match &arguments[0] {
+        Value::List(terms) if !terms.is_empty() => Value::List(
+            terms.iter().take(count.map_or(usize::MAX, |it| it as usize)).cloned().collect(),
+        ),
+        _ => Value::Null,
+    })
 }
 
 fn upper(arguments: &[Value]) -> Result<Value, Error> {

@@ -72,6 +72,8 @@ impl Parser<'_> {
             return self.nested(Self::signed).map(|it| Node::Negate(it.into()));
         } else if self.eat("+") {
             return self.nested(Self::signed);
+        } else if self.rest.starts_with(b"!") {
+            return self.binary(NOT_LEVEL);
         }
         let base = self.primary()?;
         match self.eat("^") {
@@ -98,10 +100,14 @@ impl Parser<'_> {
 
     fn property(&mut self) -> Result<Node, Error> {
         let name = Name::from(unescape(&self.rest[..word_len(self.rest)]));
+        self.rest = &self.rest[word_len(self.rest)..];
+        self.add_property(name)
+    }
+
+    fn add_property(&mut self, name: Name) -> Result<Node, Error> {
         if name.is_empty() || self.properties.len() == PROPERTIES_MAX {
             return Err(self.error());
         }
-        self.rest = &self.rest[word_len(self.rest)..];
         Ok(Node::Property(self.properties.iter().position(|it| *it == name).unwrap_or_else(|| {
             self.properties.push(name);
             self.properties.len() - 1
@@ -149,7 +155,11 @@ impl Parser<'_> {
             }
             arguments.push(self.nested(|this| this.binary(0))?);
         }
-        Ok(Node::Call(Function::find(name, arguments.len())?, arguments))
+        let function = Function::find(name, arguments.len())?;
+        if matches!(function, Function::MatchedTerms) {
+            arguments.insert(0, self.add_property(super::Expression::MATCHED_TERMS.into())?);
+        }
+        Ok(Node::Call(function, arguments))
     }
 
     fn nested(

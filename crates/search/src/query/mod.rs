@@ -2,6 +2,7 @@
 
 mod evaluate;
 mod explain;
+mod matched_terms;
 mod nearest;
 mod parse;
 mod pattern;

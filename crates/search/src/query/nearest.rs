@@ -46,7 +46,8 @@ impl Distance {
         let number = || parse_number(value).filter(|number| *number > 0.0).ok_or_else(invalid);
         match option {
             b"ef_runtime" | b"search_window_size" => {
-                self.options.graph.ef_runtime = number()? as usize
+                self.options.graph.ef_runtime =
+                    Some(number()?).filter(|it| it.fract() == 0.0).ok_or_else(invalid)? as usize
             }
             b"epsilon" => self.options.graph.epsilon = number()?,
             b"hybrid_policy" => {

@@ -206,13 +206,13 @@ impl<'a> Parser<'a> {
             return self.missing().map(|kind| Some(kind.into()));
         }
         self.scanner = before;
-        if let Some(quote) = ["\"", "'"].into_iter().find(|it| self.scanner.eat(it)) {
-            return self.phrase(inherited, quote.as_bytes()[0]);
-        }
         let Some(pattern) = self.pattern(true)? else {
+            if let Some(quote) = ["\"", "'"].into_iter().find(|it| self.scanner.eat(it)) {
+                return self.phrase(inherited, quote.as_bytes()[0]);
+            }
             // In dialect 1, `*` must be the whole query.
             let is_allowed = self.options.dialect > 1 || self.depth == 1;
-            let is_all = is_allowed && self.scanner.eat("*");
+            let is_all = is_allowed && !inherited.has_field && self.scanner.eat("*");
             return is_all.then(|| Some(Kind::All.into())).ok_or_else(|| self.scanner.error());
         };
         let Pattern::Exact(word) = pattern else {
@@ -297,7 +297,8 @@ impl<'a> Parser<'a> {
         Kind::Terms(Scope::Text(if is_all { u128::MAX } else { fields }), pattern).into()
     }
 
-    /// Parses a word or a parameter with its wildcards. Returns `None` if neither is next.
+    /// Parses a word or a parameter with its wildcards, or a quoted text that has some. Returns `None` if
+    /// none of these is next.
     pub(super) fn pattern(&mut self, folds_case: bool) -> Result<Option<Pattern>, Error> {
         self.add_bytes(NODE_BYTES)?;
         let fold = |text: Cow<'_, [u8]>| Vec::from(if folds_case { lowercase(text) } else { text });
@@ -310,6 +311,11 @@ impl<'a> Parser<'a> {
         let edits = (0..3).take_while(|_| self.scanner.eat("%")).count();
         let has_start = !(edits == 0 && self.scanner.eat("*"));
         let word = match self.scanner.rest() {
+            _ if self.scanner.eat_adjacent("\"") => {
+                let text = self.scanner.until(b'"')?;
+                let has_wildcard = edits > 0 || !has_start || self.scanner.rest().starts_with(b"*");
+                (has_wildcard && !text.is_empty()).then_some(text)
+            }
             [next, ..] if has_start || *next == b'$' || text::is_word_byte(*next) => {
                 self.value()?
             }

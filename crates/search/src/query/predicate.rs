@@ -62,6 +62,11 @@ impl<'a> Parser<'a> {
 
     fn tag(&mut self, folds_case: bool) -> Result<Pattern, Error> {
         self.scanner.skip_spaces();
+        if self.scanner.rest().starts_with(b"\"")
+            && let Some(pattern) = self.pattern(folds_case)?
+        {
+            return Ok(pattern);
+        }
         if let Some(quote) = ["\"", "'"].into_iter().find(|it| self.scanner.eat_adjacent(it)) {
             let tag = unescape(self.scanner.until(quote.as_bytes()[0])?);
             return Ok(Pattern::Exact(if folds_case { lowercase(tag) } else { tag }.into()));
@@ -104,6 +109,10 @@ impl<'a> Parser<'a> {
         let Some(operator) = operators.find(|it| self.scanner.eat_adjacent(it)) else {
             return Ok(None);
         };
+        // The operand would skip these like separators.
+        if let [b'<' | b'>' | b'=' | b'!', ..] = self.scanner.rest().trim_ascii_start() {
+            return Err(self.scanner.error());
+        }
         let bound = Item { is_exclusive: operator.len() == 1, ..self.item()? };
         let range = match operator {
             "==" | "!=" => self.numeric_range(name, &bound, &bound),
@@ -198,6 +207,8 @@ impl<'a> Parser<'a> {
         self.scanner.peek();
         let is_negated = !self.scanner.starts_with_number() && self.scanner.eat("-");
         let item = Item::new(self.value()?.ok_or_else(|| self.scanner.error())?);
+        // In `1..3`, the second number is not `.3`.
+        while self.scanner.eat_adjacent(".") {}
         Ok(Item { is_exclusive: is_exclusive || item.is_exclusive, is_negated, ..item })
     }
 
