@@ -138,7 +138,7 @@ fn definitions_from_before_and_during_a_migration_reach_the_log_of_its_target() 
         assert_eq!(cluster.call(new, &format!("FT.SEARCH {index} * LIMIT 0 0")), "[:1]");
     }
     assert_eq!(cluster.call(new, "HSET d:2 g x"), ":1");
-    cluster.nodes.iter_mut().for_each(|node| _ = node.kill());
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
     cluster.start_again(new);
     cluster.wait_for_reply(new, "FT.SEARCH i * LIMIT 0 0", "[:2]");
     cluster.wait_for_reply(new, "FT.DROPINDEX t", "+OK");
