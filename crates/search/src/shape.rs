@@ -9,6 +9,7 @@ use geo::line_intersection::LineIntersection::{Collinear, SinglePoint};
 use geo::line_intersection::line_intersection;
 use geo::{BoundingRect, Contains, Coord, CoordsIter, Intersects, Line, LineString, LinesIter};
 use geo::{MapCoords, Orient, Polygon, Rect, Validation, orient};
+use tsubame_base::CompactSort;
 
 use crate::value::parse_number;
 
@@ -26,6 +27,9 @@ const PROJECTED_COSINE_MIN: f64 = 0.01;
 
 /// Projected coordinates are rounded to multiples of the inverse, which is 0.4 mm at the center.
 const PROJECTED_STEPS: f64 = (1u64 << 34) as f64;
+
+/// That rounding moves a vertex less than this many steps away from an edge that it lies on.
+const SNAP_STEPS: f64 = 1.5;
 
 /// A point on the unit sphere.
 type Direction = [f64; 3];
@@ -51,7 +55,7 @@ pub(crate) struct Shape {
     bounds: Bounds,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 enum Figure {
     Point(geo::Point),
     Polygon(Polygon),
@@ -122,7 +126,8 @@ impl Shape {
         let projected = match (self.bounds, other.bounds) {
             (Bounds::Spherical(a, a_radius), Bounds::Spherical(b, b_radius)) => {
                 let center = if a_radius > b_radius { a } else { b };
-                self.figure.projected(center).zip(other.figure.projected(center))
+                let pair = self.figure.projected(center).zip(other.figure.projected(center));
+                pair.map(|(a, b)| (a.snapped_to(&b), b.snapped_to(&a)))
             }
             _ => None,
         };
@@ -199,6 +204,37 @@ impl Figure {
         let radius = directions.iter().map(|it| angle(center, *it)).fold(0.0, f64::max);
         let is_convex = radius.cos() > PROJECTED_COSINE_MIN;
         Some(Bounds::Spherical(center, if is_convex { radius } else { std::f64::consts::PI }))
+    }
+
+    /// Returns a projected figure whose edges also pass through the vertices of `other` that lay on
+    /// them before the rounding.
+    fn snapped_to(&self, other: &Self) -> Self {
+        let (Self::Polygon(polygon), vertices) = (self, other.vertices()) else {
+            return self.clone();
+        };
+        // The limit matters only if many edges are less than a millimeter apart.
+        let mut room = 2 * vertices.len();
+        let mut snap = |ring: &LineString| {
+            let mut snapped = Vec::with_capacity(ring.0.len());
+            for edge in ring.lines() {
+                let (Coord { x, y }, first) = (edge.delta(), snapped.len());
+                let along = |it: &Coord| (it.x - edge.start.x) * x + (it.y - edge.start.y) * y;
+                let across = |it: &Coord| (it.x - edge.start.x) * y - (it.y - edge.start.y) * x;
+                let (square, reach) = (along(&edge.end), SNAP_STEPS * along(&edge.end).sqrt());
+                let is_on_edge =
+                    |it: &&Coord| across(it).abs() < reach && 0.0 < along(it) && along(it) < square;
+                snapped.push(edge.start);
+                snapped.extend(vertices.iter().filter(is_on_edge).take(room));
+                room -= snapped.len() - first - 1;
+                snapped[first..].compact_sort_by(|a, b| along(a).total_cmp(&along(b)));
+            }
+            snapped.dedup();
+            LineString(snapped)
+        };
+        Self::Polygon(Polygon::new(
+            snap(polygon.exterior()),
+            polygon.interiors().iter().map(snap).collect(),
+        ))
     }
 
     /// Returns `None` if a vertex is too far from `center`.
@@ -369,6 +405,26 @@ mod tests {
             prop_assert!(is_divided || first.is_valid() == a.is_valid());
             if a.is_valid() && b.is_valid() {
                 prop_assert_eq!(first.contains(&second), a.relate(&b).is_contains());
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn vertices_on_a_meridian_touch_its_edge(x in -170..170, y in -70..70) {
+            let parse = |text: String| Shape::parse(text.as_bytes(), true).expect("a valid shape");
+            let square = |x: i32, y: i32, side: i32| {
+                let (east, north) = (x + side, y + side);
+                parse(format!("POLYGON(({x} {y},{east} {y},{east} {north},{x} {north}))"))
+            };
+            for (shape, expected) in [
+                (parse(format!("POINT({x} {})", y + 1)), [true, false]),
+                (parse(format!("POINT({} {})", f64::from(x) - 1e-6, y + 1)), [false, false]),
+                (square(x, y + 1, 1), [true, true]),
+                (square(x + 4, y + 1, 5), [true, false]),
+            ] {
+                let relations = [Relation::Intersects, Relation::Within];
+                prop_assert_eq!(relations.map(|it| shape.has_relation(it, &square(x, y, 4))), expected);
             }
         }
     }

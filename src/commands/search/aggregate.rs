@@ -204,7 +204,7 @@ fn read_cursor(
     // The cursor or its index may have been deleted during the read.
     let mut cursor = cursors.remove(&id).ok_or_else(cursor_not_found)?;
     let rows = rows?;
-    let is_open = rows.len() == count;
+    let (is_open, total) = (rows.len() == count, if rows.is_empty() { 0 } else { total });
     if is_open {
         cursor.keep(pipeline, snapshot);
         cursors.insert(id, cursor);

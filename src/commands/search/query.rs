@@ -120,6 +120,7 @@ pub(super) fn search(
     };
     if options.properties.is_none()
         && !options.has_no_content
+        && limit > 0
         && let Some(name) = fields.into_iter().flatten().flatten().find(is_unknown)
     {
         return Err(error(format_args!("No such property `{}`", name.escape_ascii())));

@@ -20,6 +20,7 @@ pub use self::hybrid::{Fusion, Hybrid};
 pub use self::plan::PROPERTIES_MAX;
 pub use self::reducer::Reducer;
 use crate::load::{Loader, load_all, lookup_steps};
+use crate::query::MatchedTerms;
 use crate::search::reverse_if;
 use crate::value::compare_numbers;
 use crate::view::Address;
@@ -72,7 +73,7 @@ pub struct Aggregation {
     rows: VecDeque<Row>,
     /// The number of stages that the shards have run.
     skipped_stages: usize,
-    /// The size of `rows`, and of the rows in the buffers of the stages.
+    /// The size of `rows`, and of the rows and terms that the stages keep.
     buffered_bytes: usize,
     /// Rows that have left the last stage.
     output: VecDeque<Row>,
@@ -84,7 +85,7 @@ enum Stage {
     /// Copies a value that the index has to a slot.
     Indexed(Indexed, usize),
     /// Stores the list of the terms by which the document matches in a slot.
-    MatchedTerms(usize),
+    MatchedTerms(usize, Option<MatchedTerms>),
     /// Reads properties of the document into slots. The flag also reads all other fields.
     Load(Vec<(Name, usize)>, bool),
     /// An expression with the slots of its properties, and the slot of its result. Without that,
@@ -424,12 +425,24 @@ impl Aggregation {
                     row.set(*slot, value);
                 }
             }
-            Stage::MatchedTerms(slot) => match &self.view {
+            Stage::MatchedTerms(slot, terms) => match &self.view {
                 Some(view) => {
-                    let addresses =
-                        Vec::from_iter(rows.iter().filter_map(|it| Some(it.document?.0)));
-                    let lists = self.queries[0].matched_terms(view, &addresses, cx)?;
-                    rows.iter_mut().zip(lists).for_each(|(row, list)| row.set(*slot, Some(list)));
+                    if terms.is_none() {
+                        let bytes = terms
+                            .insert(MatchedTerms::new(&self.queries[0], view, cx)?)
+                            .heap_bytes();
+                        cx.retain(bytes)?;
+                        self.buffered_bytes += bytes;
+                    }
+                    let mut bytes = 0;
+                    for row in rows.iter_mut() {
+                        row.set(
+                            *slot,
+                            terms.as_ref().zip(row.document).map(|(all, it)| all.of(view, it.0)),
+                        );
+                        bytes += row.bytes();
+                        cx.check_room(bytes)?;
+                    }
                 }
                 None => rows.iter_mut().for_each(|row| row.set(*slot, row.prefetched(*slot))),
             },

@@ -231,7 +231,7 @@ impl Plan<'_> {
         let slot = self.slot(Expression::MATCHED_TERMS)?;
         if !self.hidden.contains(&slot) {
             self.hidden.push(slot);
-            self.stages.extend((!self.is_grouped).then_some(Stage::MatchedTerms(slot)));
+            self.stages.extend((!self.is_grouped).then_some(Stage::MatchedTerms(slot, None)));
         }
         Ok(slot)
     }

@@ -140,7 +140,7 @@ impl Aggregation {
         let readers = Vec::from_iter(
             later
                 .filter(|it| {
-                    matches!(it.1, Stage::Indexed(..) | Stage::MatchedTerms(_) | Stage::Load(..))
+                    matches!(it.1, Stage::Indexed(..) | Stage::MatchedTerms(..) | Stage::Load(..))
                 })
                 .map(|it| it.0),
         );

@@ -29,8 +29,10 @@ pub(super) enum Function {
     Math(fn(f64) -> f64),
     /// Its result is null for anything that is not a time.
     Time(fn(DateTime<Utc>) -> i64),
-    /// Its result is null if an argument is.
+    /// Its result is null if an argument is null or a list.
     Strict(fn(&[Value]) -> Result<Value, Error>),
+    /// The same, but a list is an error.
+    Scalar(fn(&[Value]) -> Result<Value, Error>),
     Any(fn(&[Value]) -> Result<Value, Error>),
 }
 
@@ -67,18 +69,18 @@ impl Function {
             b"exists" => Self::Any(|it| Ok(Value::boolean(it[0] != Value::Null))),
             b"lower" => Self::Strict(|it| Ok(Value::text(&lowercase(text(&it[0]))))),
             b"upper" => Self::Strict(upper),
-            b"strlen" => Self::Strict(|it| Ok(Value::Number(text(&it[0]).len() as f64))),
-            b"to_number" => Self::Strict(|it| number(&it[0]).map(Value::Number)),
+            b"strlen" => Self::Scalar(|it| Ok(Value::Number(text(&it[0]).len() as f64))),
+            b"to_number" => Self::Scalar(|it| number(&it[0]).map(Value::Number)),
             b"to_str" => Self::Strict(|it| Ok(Value::text(&text(&it[0])))),
             b"case" => return Some((Self::Case, 3..=3)),
-            b"contains" => return Some((Self::Strict(contains), 2..=2)),
+            b"contains" => return Some((Self::Scalar(contains), 2..=2)),
             b"format" => return Some((Self::Any(format), 1..=usize::MAX)),
             b"geodistance" => return Some((Self::Strict(geodistance), 2..=4)),
             b"matched_terms" => return Some((Self::MatchedTerms, 0..=1)),
-            b"parsetime" => return Some((Self::Strict(parse_time), 2..=2)),
-            b"split" => return Some((Self::Strict(split), 1..=3)),
-            b"startswith" => return Some((Self::Strict(starts_with), 2..=2)),
-            b"substr" => return Some((Self::Strict(substring), 3..=3)),
+            b"parsetime" => return Some((Self::Scalar(parse_time), 2..=2)),
+            b"split" => return Some((Self::Scalar(split), 1..=3)),
+            b"startswith" => return Some((Self::Scalar(starts_with), 2..=2)),
+            b"substr" => return Some((Self::Scalar(substring), 3..=3)),
             b"timefmt" => return Some((Self::Strict(format_time), 1..=2)),
             _ => return None,
         };
@@ -86,15 +88,17 @@ impl Function {
     }
 
     pub(super) fn call(self, arguments: &[Value]) -> Result<Value, Error> {
+        let has_list = || arguments.iter().any(|it| matches!(it, Value::List(_)));
         match self {
             Self::Case => unreachable!("the caller evaluates the branches"),
             Self::Any(function) => function(arguments),
             _ if arguments.iter().any(Value::is_null) => Ok(Value::Null),
             Self::MatchedTerms => matched_terms(arguments),
-            Self::Strict(_) if arguments.iter().any(|it| matches!(it, Value::List(_))) => {
+            Self::Strict(_) if has_list() => Ok(Value::Null),
+            Self::Scalar(_) if has_list() => {
                 Err(invalid!("Invalid type: the function takes a string or a number, not a list"))
             }
-            Self::Strict(function) => function(arguments),
+            Self::Strict(function) | Self::Scalar(function) => function(arguments),
             Self::Math(function) => {
                 Ok(Value::Number(arguments[0].to_number().map_or(f64::NAN, function)))
             }

@@ -58,7 +58,7 @@ type Budget<'a> = &'a mut dyn FnMut(usize) -> Result<(), Error>;
 
 impl Expression {
     /// The property through which `matched_terms()` gets its list.
-    pub(crate) const MATCHED_TERMS: &'static [u8] = b"__matched_terms";
+    pub(crate) const MATCHED_TERMS: &'static [u8] = b"\0matched_terms";
 
     /// Parses an expression such as `floor(@price * 1.2) >= 10`.
     ///

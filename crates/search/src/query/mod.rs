@@ -15,6 +15,7 @@ mod score;
 use std::collections::BTreeSet;
 
 use self::evaluate::Evaluator;
+pub(crate) use self::matched_terms::MatchedTerms;
 pub(crate) use self::nearest::{Distance, Neighbors};
 pub(crate) use self::pattern::Pattern;
 pub use self::profile::{NodeProfile, Profile};

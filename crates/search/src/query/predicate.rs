@@ -208,7 +208,9 @@ impl<'a> Parser<'a> {
         let is_negated = !self.scanner.starts_with_number() && self.scanner.eat("-");
         let item = Item::new(self.value()?.ok_or_else(|| self.scanner.error())?);
         // In `1..3`, the second number is not `.3`.
-        while self.scanner.eat_adjacent(".") {}
+        if !self.scanner.eat_adjacent("..") && !self.scanner.starts_with_number() {
+            self.scanner.eat_adjacent(".");
+        }
         Ok(Item { is_exclusive: is_exclusive || item.is_exclusive, is_negated, ..item })
     }
 
