@@ -78,9 +78,10 @@ pub fn propagate_index_flush(server: &Server, ks: &mut Keyspace<'_>) {
 }
 
 /// Removes all definitions with their versions, which must not reach the next cluster of this node.
-/// Called at a reset, and before the node imports its first slot. The caller holds the global barrier.
+/// The caller holds the global barrier.
 pub fn forget_indexes(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
     server.search.unsynced_flush.lock().take();
+    server.search.synced_owners.lock().clear();
     server.search.unknown_since.lock().take();
     if server.search.catalog().has_entries() {
         replace_indexes(server, Catalog::default());

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tsubame_base::shard::AtomicSlotSet;
 
 use super::SlotSet;
+use super::node::LinkId;
 use super::node_id::NodeId;
 use super::nodes_conf::NodesFile;
 use super::settings::Millis;
@@ -77,23 +78,35 @@ struct Shared {
     owned_slots: SlotSet,
     /// The serial of the last state in which this node gained slots, until that state is synced.
     unsynced_claim: Option<u64>,
-    /// When this node took its first slot from another shard.
-    first_slot_at: Millis,
-    /// The nodes that have owned slots since before that.
-    earlier_owners: Vec<NodeId>,
+    first_source: Option<FirstSource>,
+}
+
+/// The node from which this one got its first slot, for as long as it has slots of its own.
+struct FirstSource {
+    id: NodeId,
+    /// Its link to this node, which does not survive a restart or a reset.
+    link: LinkId,
+    moved_at: Millis,
+}
+
+impl FirstSource {
+    fn is_unchanged(&self, cluster: &Cluster) -> bool {
+        let node = cluster.find(&self.id).map(|key| cluster.node(key));
+        node.is_some_and(|it| !it.slots.is_empty() && it.inbound == Some(self.link))
+    }
 }
 
 impl Shared {
     /// Called after each change of the slot map, with the previous one.
-    fn track_earlier_owners(&mut self, before: &SlotMap, now: Millis) {
+    fn track_first_source(&mut self, before: &SlotMap, now: Millis) {
         let cluster = &self.cluster;
-        let is_taken = self.owned_slots.iter().next().is_some_and(|it| before.owner(it).is_some());
-        if is_taken && before.is_primary() && !before.owns_slots() {
-            let others = cluster.nodes().map(|it| it.1.id).filter(|id| id != before.my_id());
-            (self.first_slot_at, self.earlier_owners) = (now, others.collect());
+        if !before.owns_slots() {
+            self.first_source = self.owned_slots.iter().next().and_then(|slot| {
+                let node = cluster.node(cluster.find(before.owner(slot)?)?);
+                Some(FirstSource { id: node.id, link: node.inbound?, moved_at: now })
+            });
         }
-        self.earlier_owners
-            .retain(|id| cluster.find(id).is_some_and(|key| !cluster.node(key).slots.is_empty()));
+        self.first_source.take_if(|source| !source.is_unchanged(cluster));
     }
 }
 
@@ -117,8 +130,7 @@ impl ClusterHandle {
             shared: Mutex::new(Shared {
                 owned_slots: cluster.myself().slots.clone(),
                 unsynced_claim: None,
-                first_slot_at: 0,
-                earlier_owners: Vec::new(),
+                first_source: None,
                 cluster,
                 outputs: VecDeque::new(),
                 save_serial: 0,
@@ -311,7 +323,7 @@ impl ClusterHandle {
                 self.slot_changes.fetch_add(1, Ordering::SeqCst);
             }
             owned_slots.clone_from(slots);
-            shared.track_earlier_owners(&self.map.load(), now);
+            shared.track_first_source(&self.map.load(), now);
             if matches!(SAVE_MODE.get(), SaveMode::Immediate) {
                 self.fsync_gained_slots(&mut shared);
             }
@@ -330,12 +342,13 @@ impl ClusterHandle {
     }
 
     /// Returns `true` if this node has received its first slot so recently that other nodes may not
-    /// know it. It never holds for all owners of slots, because it requires an earlier one.
+    /// know it, and the source of that slot has been a connected owner of slots since then.
     pub fn is_new_owner(&self) -> bool {
-        let shared = self.shared.lock();
-        let elapsed = (self.clock)().steady.saturating_sub(shared.first_slot_at);
-        !shared.earlier_owners.is_empty()
-            && elapsed < shared.cluster.settings().node_timeout.max(NEW_OWNER_MS_MIN)
+        let Shared { cluster, first_source, .. } = &*self.shared.lock();
+        let period = cluster.settings().node_timeout.max(NEW_OWNER_MS_MIN);
+        first_source.as_ref().is_some_and(|source| {
+            source.is_unchanged(cluster) && (self.clock)().steady - source.moved_at < period
+        })
     }
 
     /// Writes and fsyncs `nodes.conf` if this node has gained slots. This must precede their

@@ -3,7 +3,7 @@
 //! A new map is published after every change. Commands call [`SlotMap::route`]. For a slot that is
 //! being migrated, the result also depends on which keys exist locally; see [`Route::with_keys`].
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 
 use tsubame_base::CompactSort;
@@ -268,6 +268,17 @@ impl SlotMap {
     /// Returns the slots that this node is importing key by key as a primary.
     pub fn importing_slots(&self) -> SlotSet {
         self.importing.keys().copied().filter(|_| self.ok && self.is_primary()).collect()
+    }
+
+    /// Returns the node from which this one is importing a slot key by key.
+    pub fn import_source(&self, slot: u16) -> Option<&NodeId> {
+        self.nodes.get(usize::from(*self.importing.get(&slot)?)).map(|node| &node.id)
+    }
+
+    /// Returns the nodes that own slots.
+    pub fn owner_ids(&self) -> HashSet<NodeId> {
+        let runs = self.owners.chunk_by(u16::eq);
+        runs.filter_map(|run| Some(self.nodes.get(usize::from(run[0]))?.id)).collect()
     }
 
     /// Returns `true` unless [`SlotMap::owned_slots`] is empty.

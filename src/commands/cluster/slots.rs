@@ -9,9 +9,8 @@ use tsubame_storage::keyspace::Keyspace;
 use super::{cluster, has_keys, keys_in_slot, range_arg, slot_arg};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, PendingReply,
-    Run, WaitReason, WaitTarget,
+    Run, WaitReason, WaitTarget, search,
 };
-use crate::dispatch::forget_indexes;
 use crate::server::Server;
 
 /// How long CLUSTER SETSLOT waits for replicas if no TIMEOUT is given.
@@ -277,8 +276,8 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         delete_stale_keys(server, ks, slot);
         let map = cluster.map();
         if result.is_ok() && (map.is_open(slot) || map.is_owned_by_my_shard(slot)) {
-            if !before.owns_slots() && !before.has_open_slots() {
-                forget_indexes(server, ks);
+            if let Some(source) = before.import_source(slot).or(before.owner(slot)) {
+                search::check_slot_source(server, ks, source);
             }
             ks.propagate_empty_slot(slot);
             if is_top_level {

@@ -36,6 +36,11 @@ const PAUSE_WAIT: Duration = Duration::from_secs(5);
 
 const UNKNOWN_SENDER: &str = "The sender is not a known node of this cluster";
 
+const NOT_OWNER: &str = "This node no longer owns slots";
+
+/// How long a node waits to learn where the slots of such a node have gone.
+const MAP_WAIT: Duration = Duration::from_secs(1);
+
 /// After a longer interval, the server has been stalled.
 const CRON_INTERVAL_MAX_MS: u64 = 2000;
 
@@ -137,6 +142,20 @@ pub fn cron(executor: &Executor, elapsed_ms: u64) {
     }
 }
 
+/// Called under the barrier after `CLUSTER SETSLOT` has moved a slot from `source` to this node. Drops
+/// the `TEMPORARY` indexes if that node has never confirmed them, and now has no slots.
+pub fn check_slot_source(server: &Arc<Server>, ks: &mut Keyspace<'_>, source: &NodeId) {
+    let search = &server.search;
+    if search.catalog().has_entries()
+        && !search.synced_owners.lock().contains(source)
+        && server.sharding().is_some_and(|it| !it.map().owner_ids().contains(source))
+        && let Some(entries) = search.catalog().resolve_conflicts_for(&Entries::default())
+    {
+        // A deletion cannot fail.
+        _ = apply_entries(server, ks, entries, false);
+    }
+}
+
 /// Runs [`sync`] in the background.
 pub(super) fn start(server: &Arc<Server>) {
     in_background(server, sync);
@@ -180,6 +199,7 @@ pub(super) fn sync_while(
         let mut answers = other_catalogs(server, None, is_wanted)?;
         if answers.is_empty() {
             search.unsynced_flush.lock().take();
+            *search.synced_owners.lock() = map.owner_ids();
             search.synced_map_version.store(map.version, Ordering::Relaxed);
             return Ok(());
         }
@@ -235,15 +255,18 @@ fn other_catalogs(
         let elapsed = unknown_since.lock().get_or_insert_with(Instant::now).elapsed();
         elapsed < Duration::from_millis(time_limit) && !map.owns_slots()
     };
+    let started = Instant::now();
+    let is_transient = |cause: &str| {
+        cause.contains(UNKNOWN_SENDER) && is_joining()
+            || cause.contains(NOT_OWNER) && started.elapsed() < MAP_WAIT
+    };
     loop {
         match ask(server, &words, is_wanted) {
             Ok(answers) => {
                 unknown_since.lock().take();
                 return Ok(answers.into_iter().filter(|it| !it.is_empty()).collect());
             }
-            Err(cause)
-                if cause.to_string().contains(UNKNOWN_SENDER) && is_joining() && is_wanted() =>
-            {
+            Err(cause) if is_transient(&cause.to_string()) && is_wanted() => {
                 std::thread::sleep(Duration::from_millis(50));
             }
             Err(cause) => return Err(cause),
@@ -369,6 +392,10 @@ fn catalog(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         4 | 5 if args.is(2, "from") => check_sender(cx.server, args.at(3))?,
         _ => return Err(CommandError::Syntax),
     }
+    // The exchange of the sender would leave out the node that has taken the slots.
+    if args.len() > 2 && cx.server.sharding().is_some_and(|it| !it.map().owns_slots()) {
+        return Err(error(format_args!("TRYAGAIN {NOT_OWNER}")));
+    }
     if args.len() == 5 {
         let id = args.at(4).try_into().map_err(|_| CommandError::Syntax)?;
         let mut announced = cx.server.search.announced.lock();
@@ -422,7 +449,7 @@ fn receive(server: &Arc<Server>, ks: &mut Keyspace<'_>, mut entries: Entries) ->
     let flush = server.search.unsynced_flush.lock().clone();
     let ids = server.search.announced.lock().clone();
     let is_announced = |id: u64| ids.contains(&id) || ids.contains(&!id);
-    // A new owner has missed announcements. The earlier owners check the entries for it.
+    // A new owner has missed announcements. The source of its first slot checks the entries for it.
     if server.sharding().is_some_and(|it| it.map().owns_slots() && !it.is_new_owner())
         && entries.resolve_conflicts(&server.search.catalog().entries(), &is_announced)
     {

@@ -15,7 +15,7 @@ use tsubame_base::sys::unix_ms;
 use tsubame_cluster::SlotSet;
 use tsubame_cluster::import_limit::{NO_ROOM_FOR_IMPORT, import_memory_max};
 use tsubame_consensus::ConsensusError;
-use tsubame_storage::oplog::{LogDecoder, LogFormat, RecordBatch, RecordKind};
+use tsubame_storage::oplog::{LogDecoder, LogFormat, RecordBatch, RecordKind, write_command};
 use tsubame_transport::socket::Socket;
 use tsubame_transport::stream::Stream;
 
@@ -24,11 +24,12 @@ use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::syncslots_command;
 use crate::dispatch::{
     Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, drop_slots,
-    forget_indexes, on_worker, under_barrier,
+    on_worker, under_barrier,
 };
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::{Flags, Stop};
 use crate::server::replication::TSUBAME_CAPA;
+use crate::server::search::{Entries, MERGE_COMMAND};
 use crate::server::slot_migrations::{
     DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_finish,
 };
@@ -129,6 +130,7 @@ pub(super) async fn run(
         catch_up: None,
         term: None,
         handover: None,
+        source_definitions: Entries::default(),
         replicas: ReplicaWait::new(&server),
     };
     let result = match Stream::from_socket(socket) {
@@ -226,14 +228,6 @@ fn propagate_establish(executor: &mut Executor, job: &SlotMigration) {
     }
 }
 
-/// Returns `true` if this node has no slots, and has not started to receive any.
-fn is_first_import(server: &Server) -> bool {
-    let is_waiting =
-        |job: Arc<SlotMigration>| job.progress().state == MigrationState::WaitingForAck;
-    server.sharding().is_some_and(|it| !it.map().owns_slots() && !it.map().has_open_slots())
-        && server.slot_migrations.active_imports().into_iter().all(is_waiting)
-}
-
 /// Returns `true` if the import must wait before it changes anything: a replica is catching up for
 /// a failover, or the final snapshot of a shutdown is being written, which would lack the imported
 /// keys.
@@ -281,6 +275,8 @@ struct Import {
     term: Option<u64>,
     /// Set once the consensus group knows that this shard has the keys.
     handover: Option<Handover>,
+    /// The search definitions that the source has sent last.
+    source_definitions: Entries,
 }
 
 /// The progress of the replicas while they catch up.
@@ -426,9 +422,6 @@ impl Import {
                 {
                     return Err(ImportError::Demoted);
                 }
-                if is_first_import(&executor.server) {
-                    forget_indexes(&executor.server.clone(), &mut executor.keyspace(0));
-                }
                 propagate_establish(executor, &job);
                 Ok(())
             })
@@ -476,6 +469,11 @@ impl Import {
                 let args = commands.args(record.spans());
                 let logged = ReplayCommand::parse(&self.server, self.db, &args);
                 let logged = logged.map_err(|error| ImportError::Command(error.to_string()))?;
+                if args.is(0, "ft._merge") {
+                    let entries = Entries::decode(args.at(1));
+                    self.source_definitions =
+                        entries.map_err(|it| ImportError::Command(it.to_string()))?;
+                }
                 commands.push(logged, record.spans());
             }
         }
@@ -581,6 +579,7 @@ impl Import {
                     Some(CatchUp { offset, deadline: Instant::now() + CATCH_UP_TIMEOUT });
             }
             ("paused", MigrationState::WaitingForPaused) => {
+                self.resolve_definitions().await?;
                 self.wait_for_durability().await?;
                 self.check_final_size().await?;
                 self.handover = Handover::begin(&self.server, &job, self.term).await?;
@@ -597,6 +596,17 @@ impl Import {
             _ => return Err(ImportError::UnexpectedMessage),
         }
         Ok(None)
+    }
+
+    /// Keeps search definitions of another cluster from harming the imported keys. The source has paused
+    /// writes, so it has sent every definition of its own cluster that was acknowledged.
+    async fn resolve_definitions(&mut self) -> Result<(), ImportError> {
+        let entries = self.server.search.catalog().resolve_conflicts_for(&self.source_definitions);
+        let Some(entries) = entries else { return Ok(()) };
+        let (mut command, mut decoder) = (Vec::new(), LogDecoder::new(LogFormat::Migration));
+        write_command(&mut command, [MERGE_COMMAND.as_bytes(), &entries.encode()].into_iter());
+        decoder.input().extend_from_slice(&command);
+        self.apply(&mut decoder).await.map(drop)
     }
 
     /// Waits until the replicas and the AOF have everything that was imported. The source has

@@ -6,7 +6,7 @@
 
 use tsubame_search::Definition;
 
-use super::catalog::with_words;
+use super::catalog::{Catalog, with_words};
 use super::entries::{Entries, Entry, UNVERSIONED, Version, extended, lineage};
 
 /// What an entry defines, in the order of precedence.
@@ -40,7 +40,7 @@ impl Entries {
                 *entry = (extended(lineage(&own.0), (time, version(own).1)), own.1.clone());
             } else if kind(entry) == Kind::Temporary && !is_expected(entry, own, is_announced) {
                 tracing::warn!(
-                    "Dropping the TEMPORARY index {name} and keeping its documents: this node has no \
+                    "Dropping the TEMPORARY index {name} and keeping its documents: a primary has no \
                      record of its creation"
                 );
                 // Without the replaced version, a running FT.CREATE is repeated.
@@ -51,6 +51,15 @@ impl Entries {
             has_conflicts = true;
         }
         has_conflicts
+    }
+}
+
+impl Catalog {
+    /// Returns the entries that this node must apply before it takes slots from a node with the entries
+    /// `source`, if there are any. A source that loses its last slot cannot protect its keys itself.
+    pub fn resolve_conflicts_for(&self, source: &Entries) -> Option<Entries> {
+        let mut entries = self.entries();
+        entries.resolve_conflicts(source, &|_| false).then_some(entries)
     }
 }
 
@@ -93,7 +102,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::server::search::Catalog;
 
     fn kinds() -> impl Strategy<Value = Kind> {
         proptest::sample::select(

@@ -40,10 +40,12 @@ fn start_moving_all_slots(cluster: &Cluster) {
 #[test]
 fn clusters_that_meet_keep_their_keys_and_their_older_definitions() {
     for first in 0..2 {
-        let (ours, theirs) = (lone_node("0 8191"), lone_node("8192 16383"));
-        let (client, other) = (&mut ours.nodes[0].client(), &mut theirs.nodes[0].client());
+        let ours = lone_node("0 8191");
+        let client = &mut ours.nodes[0].client();
         run(client, &["HSET d:{b} g x", CREATE, "FT.CREATE j SCHEMA g TAG", "FT.DICTADD d a"]);
         run(client, &["FT.CREATE k SCHEMA g TAG"]);
+        let theirs = lone_node("8192 16383");
+        let other = &mut theirs.nodes[0].client();
         run(other, &["HSET d:{a} g x", TEMPORARY, "FT.ALIASADD a t", "FT.CREATE l SCHEMA g TAG"]);
         run(other, &["FT.CREATE i PREFIX 1 e: SCHEMA g TAG", "FT.DICTADD d b", "FT.DICTDEL d b"]);
         run(other, &["FT.CREATE j TEMPORARY 1000 SCHEMA g TAG"]);
@@ -98,17 +100,44 @@ fn some_node_rejects_a_foreign_temporary_index_while_slots_move_to_a_new_one() {
 }
 
 #[test]
-fn node_discards_its_definitions_before_it_imports_its_first_key() {
-    let (ours, theirs) = (form(1, 1, ""), form(1, 1, ""));
-    run(&mut ours.nodes[0].client(), &["ACL SETUSER default -ft._catalog"]);
-    run(&mut theirs.nodes[0].client(), &[TEMPORARY, "CLUSTER FLUSHSLOTS"]);
-    let cluster = meet(ours, theirs);
-    assert_eq!(cluster.call(1, "FT._LIST"), "[+t]");
-    move_slot_by_keys(&cluster, 1, || assert_eq!(cluster.call(1, "FT._LIST"), "[]"));
+fn new_owner_does_not_rely_on_a_source_that_has_been_reset() {
+    let mut cluster = form(1, 1, "--cluster-node-timeout 60000");
+    let new = add_primary(&mut cluster);
+    move_slot(&cluster, 0, new);
+    run(&mut cluster.nodes[0].client(), &["CLUSTER RESET", "CLUSTER ADDSLOTS 0", TEMPORARY]);
+    wait_until("the link closes", || !cluster.call(new, "CLUSTER LINKS").contains("from"));
+    let reply = cluster.nodes[new].client().call(&[&b"FT._MERGE"[..], &entries(&cluster, 0)]);
+    assert_eq!([reply.to_string(), cluster.call(new, "FT._LIST")], [r#""""#, "[]"]);
 }
 
 #[test]
-fn node_that_takes_all_slots_has_exactly_the_definitions_of_their_owner() {
+fn temporary_index_survives_the_last_slot_of_a_node_only_if_that_node_has_it() {
+    for (is_atomic, is_foreign) in [(true, true), (true, false), (false, true), (false, false)] {
+        let slot = key_slot(b"b");
+        let ours = lone_node(&format!("{slot} {slot}"));
+        let theirs = lone_node(&format!("0 {} {} 16383", slot - 1, slot + 1));
+        let (source, target) = (&mut ours.nodes[0].client(), &mut theirs.nodes[0].client());
+        run(source, &["HSET b g x", "CONFIG SET cluster-allow-replica-migration no"]);
+        if is_foreign {
+            run(source, &["ACL SETUSER default -ft._catalog"]);
+            run(target, &[TEMPORARY]);
+        }
+        let cluster = meet(ours, theirs);
+        if !is_foreign {
+            run(target, &[TEMPORARY]);
+        }
+        let migrate = format!("MIGRATE 127.0.0.1 {} b 0 60000", cluster.nodes[1].port);
+        match is_atomic {
+            true => move_slot(&cluster, 0, 1),
+            false => move_slot_by_keys(&cluster, 1, || run(source, &[&migrate])),
+        }
+        cluster.wait_for_reply(1, "FT._DROPINDEXIFX t", "+OK");
+        assert_eq!(call(target, "DBSIZE") == ":1", is_foreign, "atomic: {is_atomic}");
+    }
+}
+
+#[test]
+fn node_that_takes_all_slots_keeps_the_keys_and_definitions_of_their_owner() {
     for (definition, expected) in [("PING", "[]"), (CREATE, "[+i]")] {
         let (ours, theirs) = (form(1, 1, ""), form(1, 1, ""));
         let (source, target) = (&mut ours.nodes[0].client(), &mut theirs.nodes[0].client());
