@@ -209,9 +209,12 @@ impl Figure {
     /// Returns a projected figure whose edges also pass through the vertices of `other` that lay on
     /// them before the rounding.
     fn snapped_to(&self, other: &Self) -> Self {
-        let (Self::Polygon(polygon), vertices) = (self, other.vertices()) else {
-            return self.clone();
-        };
+        let Self::Polygon(polygon) = self else { return self.clone() };
+        let order = |a: &Coord, b: &Coord| a.x.total_cmp(&b.x).then(a.y.total_cmp(&b.y));
+        let [mut own, mut vertices] = [self, other].map(Self::vertices);
+        own.compact_sort_by(order);
+        vertices.retain(|vertex| own.binary_search_by(|it| order(it, vertex)).is_err());
+        vertices.compact_sort_by(order);
         // The limit matters only if many edges are less than a millimeter apart.
         let mut room = 2 * vertices.len();
         let mut snap = |ring: &LineString| {
@@ -224,7 +227,10 @@ impl Figure {
                 let is_on_edge =
                     |it: &&Coord| across(it).abs() < reach && 0.0 < along(it) && along(it) < square;
                 snapped.push(edge.start);
-                snapped.extend(vertices.iter().filter(is_on_edge).take(room));
+                let (west, east) = (edge.start.x.min(edge.end.x), edge.start.x.max(edge.end.x));
+                let rest = &vertices[vertices.partition_point(|it| it.x < west - SNAP_STEPS)..];
+                let near = rest.iter().take_while(|it| it.x < east + SNAP_STEPS);
+                snapped.extend(near.filter(is_on_edge).take(room));
                 room -= snapped.len() - first - 1;
                 snapped[first..].compact_sort_by(|a, b| along(a).total_cmp(&along(b)));
             }
@@ -245,7 +251,9 @@ impl Figure {
             center[next] * east[last] - center[last] * east[next]
         });
         let project = |vertex: Coord| {
-            let (direction, round) = (direction(vertex), |it: f64| (it * PROJECTED_STEPS).round());
+            // The addition leaves one kind of zero, so that equal coordinates also sort as equal.
+            let (direction, round) =
+                (direction(vertex), |it: f64| (it * PROJECTED_STEPS).round() + 0.0);
             let cosine = Some(dot(direction, center)).filter(|it| *it > PROJECTED_COSINE_MIN);
             let [x, y] = [east, north].map(|axis| dot(direction, axis));
             cosine.map(|it| Coord { x: round(x / it), y: round(y / it) }).ok_or(())
@@ -434,6 +442,13 @@ mod tests {
         let [outer, inner] = ["POLYGON((0 0,4 0,0 9))", "POLYGON((0 0,1.2 6.3,0 9))"]
             .map(|text| Shape::parse(text.as_bytes(), false).expect("a valid polygon"));
         assert!(inner.has_relation(Relation::Within, &outer));
+    }
+
+    #[test]
+    fn thin_polygon_is_within_itself() {
+        let shape =
+            Shape::parse(b"POLYGON((0.02 0.03,0.01 0.02,0 0.01))", true).expect("a polygon");
+        assert!(shape.has_relation(Relation::Within, &shape));
     }
 
     #[test]
