@@ -31,7 +31,31 @@ pub fn ask_other_primaries(
     on_done: impl FnOnce(&Arc<Server>, Answers) + Send + 'static,
 ) {
     let answers = ask_all(server, &[], Request::new(server, db, command));
-    let job = Job { server: server.clone(), on_done: Some(Box::new(on_done)) };
+    start_job(server, answers, Box::new(on_done));
+}
+
+/// Like [`ask_other_primaries`] in database 0, for one node. `time_limit` includes connecting.
+pub fn ask_node(
+    server: &Arc<Server>,
+    (host, port): (String, u16),
+    (command, time_limit): (OwnedArgs, Duration),
+    on_done: impl FnOnce(&Arc<Server>, Answers) + Send + 'static,
+) {
+    let (shared, target) = (server.clone(), MigrateTarget { host, port });
+    let answers = async move {
+        let answer =
+            tokio::time::timeout(time_limit, ask_primary(&shared, &target, &command)).await;
+        Ok(vec![answer.map_err(|_| CommandError::err("the node did not answer"))??])
+    };
+    start_job(server, answers, Box::new(on_done));
+}
+
+fn start_job(
+    server: &Arc<Server>,
+    answers: impl Future<Output = Answers> + Send + 'static,
+    on_done: OnDone,
+) {
+    let job = Job { server: server.clone(), on_done: Some(on_done) };
     // If the thread is not running, dropping the job reports the failure.
     Migration::of(server).spawn(async move {
         let mut job = job;

@@ -17,15 +17,11 @@ use tokio::sync::Notify;
 use tsubame_base::shard::AtomicSlotSet;
 
 use super::SlotSet;
-use super::node::LinkId;
-use super::node_id::NodeId;
+use super::first_slot::FirstSlot;
 use super::nodes_conf::NodesFile;
 use super::settings::Millis;
 use super::slot_map::SlotMap;
 use super::state::{BACKPRESSURE_BYTES, Cluster, Output};
-
-/// An owner of slots is new for the node timeout, but at least for this long.
-const NEW_OWNER_MS_MIN: Millis = 15_000;
 
 /// A thread-safe handle to the cluster state machine, the slot map and `nodes.conf`.
 pub struct ClusterHandle {
@@ -78,36 +74,7 @@ struct Shared {
     owned_slots: SlotSet,
     /// The serial of the last state in which this node gained slots, until that state is synced.
     unsynced_claim: Option<u64>,
-    first_source: Option<FirstSource>,
-}
-
-/// The node from which this one got its first slot, for as long as it has slots of its own.
-struct FirstSource {
-    id: NodeId,
-    /// Its link to this node, which does not survive a restart or a reset.
-    link: LinkId,
-    moved_at: Millis,
-}
-
-impl FirstSource {
-    fn is_unchanged(&self, cluster: &Cluster) -> bool {
-        let node = cluster.find(&self.id).map(|key| cluster.node(key));
-        node.is_some_and(|it| !it.slots.is_empty() && it.inbound == Some(self.link))
-    }
-}
-
-impl Shared {
-    /// Called after each change of the slot map, with the previous one.
-    fn track_first_source(&mut self, before: &SlotMap, now: Millis) {
-        let cluster = &self.cluster;
-        if !before.owns_slots() {
-            self.first_source = self.owned_slots.iter().next().and_then(|slot| {
-                let node = cluster.node(cluster.find(before.owner(slot)?)?);
-                Some(FirstSource { id: node.id, link: node.inbound?, moved_at: now })
-            });
-        }
-        self.first_source.take_if(|source| !source.is_unchanged(cluster));
-    }
+    first_slot: Option<FirstSlot>,
 }
 
 /// `nodes.conf`, with the serial numbers of the last written and the last fsynced state.
@@ -130,7 +97,7 @@ impl ClusterHandle {
             shared: Mutex::new(Shared {
                 owned_slots: cluster.myself().slots.clone(),
                 unsynced_claim: None,
-                first_source: None,
+                first_slot: None,
                 cluster,
                 outputs: VecDeque::new(),
                 save_serial: 0,
@@ -298,7 +265,7 @@ impl ClusterHandle {
 
     /// The part of [`Self::apply`] after the change. It is not generic, so it is compiled once.
     fn finish_change(&self, mut shared: MutexGuard<'_, Shared>, now: Millis) -> Option<bool> {
-        let Shared { cluster, outputs, save_serial, owned_slots, unsynced_claim, .. } =
+        let Shared { cluster, outputs, save_serial, owned_slots, unsynced_claim, first_slot } =
             &mut *shared;
         let new_outputs = cluster.flush(now);
         let save = new_outputs.iter().find_map(|output| match output {
@@ -312,6 +279,10 @@ impl ClusterHandle {
             }
         }
         outputs.extend(new_outputs);
+        if self.map.load().version != cluster.version() && owned_slots.is_empty() {
+            *first_slot = FirstSlot::new(cluster, &self.map.load(), now);
+        }
+        first_slot.take_if(|it| !it.update(cluster, now));
         if self.map.load().version != cluster.version() {
             let slots = &cluster.myself().slots;
             if !slots.difference(owned_slots).is_empty() {
@@ -323,7 +294,6 @@ impl ClusterHandle {
                 self.slot_changes.fetch_add(1, Ordering::SeqCst);
             }
             owned_slots.clone_from(slots);
-            shared.track_first_source(&self.map.load(), now);
             if matches!(SAVE_MODE.get(), SaveMode::Immediate) {
                 self.fsync_gained_slots(&mut shared);
             }
@@ -342,13 +312,9 @@ impl ClusterHandle {
     }
 
     /// Returns `true` if this node has received its first slot so recently that other nodes may not
-    /// know it, and the source of that slot has been a connected owner of slots since then.
+    /// know it. The source has stayed connected since then, and no node has lost its last slot.
     pub fn is_new_owner(&self) -> bool {
-        let Shared { cluster, first_source, .. } = &*self.shared.lock();
-        let period = cluster.settings().node_timeout.max(NEW_OWNER_MS_MIN);
-        first_source.as_ref().is_some_and(|source| {
-            source.is_unchanged(cluster) && (self.clock)().steady - source.moved_at < period
-        })
+        self.shared.lock().first_slot.is_some()
     }
 
     /// Writes and fsyncs `nodes.conf` if this node has gained slots. This must precede their

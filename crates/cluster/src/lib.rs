@@ -16,6 +16,7 @@
 
 pub mod bus;
 pub mod describe;
+mod first_slot;
 pub mod handle;
 pub mod import_limit;
 pub mod message;

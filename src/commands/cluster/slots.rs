@@ -1,8 +1,9 @@
 //! CLUSTER subcommands that change slot ownership.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tsubame_base::protocol::{Args, OwnedArgs, parse_i64};
+use tsubame_cluster::NodeId;
 use tsubame_cluster::state::{AdminError, SetSlot};
 use tsubame_storage::keyspace::Keyspace;
 
@@ -11,6 +12,7 @@ use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, PendingReply,
     Run, WaitReason, WaitTarget, search,
 };
+use crate::migration::ask_node;
 use crate::server::Server;
 
 /// How long CLUSTER SETSLOT waits for replicas if no TIMEOUT is given.
@@ -276,7 +278,9 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         delete_stale_keys(server, ks, slot);
         let map = cluster.map();
         if result.is_ok() && (map.is_open(slot) || map.is_owned_by_my_shard(slot)) {
-            if let Some(source) = before.import_source(slot).or(before.owner(slot)) {
+            if let Some(source) = before.import_source(slot).or(before.owner(slot))
+                && map.is_owned_by_my_shard(slot)
+            {
                 search::check_slot_source(server, ks, source);
             }
             ks.propagate_empty_slot(slot);
@@ -295,8 +299,8 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Propagates the command and waits for the replicas before it is applied, so that a replica can
-/// continue the migration if this node fails. Returns `false` if there are no replicas or the
-/// client cannot block.
+/// continue the migration if this node fails. Also sends the search definitions to the target.
+/// Returns `false` if there is nothing to wait for or the client cannot block.
 fn replicate_first(
     cx: &mut ManualCx<'_>,
     args: &Args<'_>,
@@ -311,7 +315,8 @@ fn replicate_first(
         return pending.outcome().ok_or(WaitReason::Completion)?.result.clone().map(|()| true);
     }
     let replicas = server.replication.count_acked(0, false);
-    if replicas == 0 {
+    let receiver = receiver_of_definitions(server, action);
+    if replicas == 0 && receiver.is_none() {
         return Ok(false);
     }
     let cluster = cluster(server)?;
@@ -329,10 +334,38 @@ fn replicate_first(
             replicas: replicas as u64,
             local: None,
         };
-        server.replication.wait_for_replicas(target, Duration::from_millis(timeout_ms), completion);
+        let (time_limit, started) = (Duration::from_millis(timeout_ms), Instant::now());
+        let Some(address) = receiver else {
+            server.replication.wait_for_replicas(target, time_limit, completion);
+            return Ok(());
+        };
+        let command = server.search.catalog().merge_command(cluster.map().my_id());
+        ask_node(server, address, (command, time_limit / 2), move |server, answer| {
+            // The target may be a Valkey server.
+            if let Err(error) = answer {
+                tracing::warn!(
+                    "Failed to send the search definitions ahead of slot {slot}: {error}"
+                );
+            }
+            match (replicas, time_limit.saturating_sub(started.elapsed())) {
+                (0, _) => completion.complete(server, Ok(())),
+                (_, rest) => server.replication.wait_for_replicas(target, rest, completion),
+            }
+        });
         Ok(())
     })?;
     Ok(true)
+}
+
+/// Returns the address of the target if it needs the search definitions before a slot moves: that is its
+/// first slot, or the last one of this node. Otherwise they exchange them as owners.
+fn receiver_of_definitions(server: &Server, action: SetSlot<'_>) -> Option<(String, u16)> {
+    let (SetSlot::Migrating(id), true) = (action, server.search.catalog().has_entries()) else {
+        return None;
+    };
+    let (id, map) = (NodeId::parse(id)?, server.sharding()?.map());
+    let is_needed = !map.owner_ids().contains(&id) || map.owned_slots().len() == 1;
+    map.address_of(&id, server.config.tls_replication.get()).filter(|_| is_needed)
 }
 
 /// Deletes keys that are still pending deletion from when this node lost the slot, so that they do

@@ -217,8 +217,8 @@ pub(super) fn sync_while(
             all_known &= *answer == search.catalog().entries().encode();
         }
         if !all_known {
-            let (entries, sender) = (search.catalog().entries().encode(), map.my_id().as_bytes());
-            ask(server, &[MERGE.name.as_bytes(), &entries, b"FROM", sender], is_wanted)?;
+            let command = search.catalog().merge_command(map.my_id());
+            ask(server, &Vec::from_iter(command.view().iter()), is_wanted)?;
         }
     }
     Err(error("TRYAGAIN The search indexes are being changed on other nodes"))
@@ -426,6 +426,9 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         4 if args.is(2, "from") => {
             check_sender(cx.server, args.at(3))?;
             receive(cx.server, &mut cx.ks, entries)?;
+            if cx.server.search.catalog().entries().encode() == args.at(1) {
+                cx.server.search.synced_owners.lock().extend(NodeId::parse(args.at(3)));
+            }
         }
         2 => apply_entries(cx.server, &mut cx.ks, entries, false)?,
         3 if args.is(2, "skipinitialscan") => apply_entries(cx.server, &mut cx.ks, entries, true)?,

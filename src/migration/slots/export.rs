@@ -30,7 +30,6 @@ use crate::dispatch::on_worker;
 use crate::persistence::snapshot::slots::{BatchEvent, QUEUE_BYTES, SlotBatch, SnapshotPoints};
 use crate::replication::{ClientRegistration, connect, primary_credentials};
 use crate::server::replication::TSUBAME_CAPA;
-use crate::server::search::MERGE_COMMAND;
 use crate::server::slot_migrations::{MigrationState, SlotMigration};
 use crate::server::{PauseKind, PausePurpose, Server};
 use crate::session::{ClientFlags, ClientInfo};
@@ -367,11 +366,7 @@ impl Export {
             && self.server.cluster.as_ref().is_some_and(|cluster| cluster.read(is_tsubame))
             && self.sent_catalog_digest.replace(digest) != Some(digest)
         {
-            let (entries, source) = (catalog.entries().encode(), self.job.source.as_bytes());
-            write_command(
-                &mut out,
-                [MERGE_COMMAND.as_bytes(), &entries, b"FROM", source].into_iter(),
-            );
+            write_command(&mut out, catalog.merge_command(&self.job.source).view().iter());
         }
         out
     }

@@ -9,7 +9,8 @@
 use std::collections::BTreeMap;
 
 use tsubame_base::CompactSort;
-use tsubame_cluster::SlotSet;
+use tsubame_base::protocol::OwnedArgs;
+use tsubame_cluster::{NodeId, SlotSet};
 use tsubame_search::{Name, wire};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -113,6 +114,12 @@ impl Catalog {
             add(DICTIONARY, name, vec![dictionary_statement(name, dictionary)]);
         }
         Entries { by_key: entries, flushes: self.flushes.clone() }
+    }
+
+    /// Returns the command with which the node `sender` gives its entries to another one.
+    pub fn merge_command(&self, sender: &NodeId) -> OwnedArgs {
+        let entries = self.entries().encode();
+        OwnedArgs::from_slices([MERGE_COMMAND.as_bytes(), &entries, b"FROM", sender.as_bytes()])
     }
 
     /// Returns `true` if there is anything to tell other nodes, even if only deletions.

@@ -225,7 +225,8 @@ pub(super) fn move_slot(cluster: &Cluster, from: usize, to: usize) {
 /// Moves the same slot from node 0 with `CLUSTER SETSLOT`, and calls `meanwhile` while it is open.
 pub(super) fn move_slot_by_keys(cluster: &Cluster, to: usize, meanwhile: impl FnOnce()) {
     let set_slot = |node, action, peer| {
-        let line = format!("CLUSTER SETSLOT {} {action} {}", key_slot(b"b"), cluster.id(peer));
+        let line =
+            format!("CLUSTER SETSLOT {} {action} {} TIMEOUT 0", key_slot(b"b"), cluster.id(peer));
         cluster.wait_for_reply(node, &line, "+OK");
     };
     set_slot(to, "IMPORTING", 0);

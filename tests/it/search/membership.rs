@@ -23,6 +23,8 @@ fn lone_node(slots: &str) -> Cluster {
 
 /// Joins two clusters of one node each.
 fn meet(mut cluster: Cluster, other: Cluster) -> Cluster {
+    // With equal epochs, the resolution of the collision could overtake a later claim.
+    assert_eq!(other.call(0, "CLUSTER SET-CONFIG-EPOCH 1"), "+OK");
     assert_eq!(other.call(0, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port)), "+OK");
     cluster.nodes.extend(other.nodes);
     for node in 0..2 {
@@ -183,6 +185,30 @@ fn temporary_index_survives_a_first_slot_that_moves_key_by_key() {
     move_slot_by_keys(&cluster, new, || run(source, &[&migrate, TEMPORARY]));
     assert_replies(source, &[("FT.SEARCH t * LIMIT 0 0", "[:1]"), ("FT.DROPINDEX t", "+OK")]);
     assert_eq!(cluster.call(new, "DBSIZE"), ":0");
+}
+
+#[test]
+fn only_slot_takes_the_definitions_along_key_by_key() {
+    let mut cluster = lone_node(&format!("{0} {0}", key_slot(b"b")));
+    let (new, source) = (add_primary(&mut cluster), &mut cluster.nodes[0].client());
+    run(source, &[CREATE, TEMPORARY, "CONFIG SET cluster-allow-replica-migration no"]);
+    run(&mut cluster.nodes[new].client(), &["ACL SETUSER default -ft._catalog"]);
+    move_slot_by_keys(&cluster, new, || ());
+    assert_eq!(cluster.call(new, "FT._LIST"), "[+i, +t]");
+}
+
+#[test]
+fn new_owner_does_not_rely_on_its_source_for_the_keys_of_a_drained_node() {
+    let (mut cluster, theirs) = (form(2, 2, "--cluster-node-timeout 60000"), form(1, 1, ""));
+    let new = add_primary(&mut cluster);
+    run(&mut theirs.nodes[0].client(), &[TEMPORARY]);
+    move_slot(&cluster, 0, new);
+    let drain = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 8192 16383 NODE {}", cluster.id(new));
+    cluster.wait_for_reply(1, &drain, "+OK");
+    cluster.wait_for_reply(new, "EXISTS a", ":0");
+    let reply = cluster.nodes[new].client().call(&[&b"FT._MERGE"[..], &entries(&theirs, 0)]);
+    assert_eq!(reply.to_string(), r#""""#);
+    assert!(cluster.call(new, "INFO search").contains("of_indexes:0"));
 }
 
 #[test]
