@@ -27,6 +27,9 @@ pub(super) fn check_overwrites(plan: &Plan, deployment: &Deployment<'_>, rng: &m
             router.call(0, command![name, key, at, format!("{:?}", version.repeat(10_000))]);
         }
     };
+    if plan.is_tiered() {
+        delete_cache(plan, &mut router);
+    }
     workload::prefill_cache(plan, &deployment.addresses());
     if name == "JSON.SET" {
         router.call(0, command![name, key, "$", "{}"]);
@@ -82,6 +85,17 @@ pub(super) fn check_indexing(plan: &Plan, deployment: &Deployment<'_>) {
     assert_eq!(evicted_keys(port), evicted, "indexing has evicted keys");
     expect_ok(port, "CONFIG SET maxmemory 0");
     router.call(0, command!["FT.DROPINDEX", "words", "DD"]);
+}
+
+/// The workload can fill the device of tiered storage beyond its fill level, which rightly evicts small
+/// values. Those of [`workload::prefill_cache`] are too large for it, so only `maxmemory` evicts them.
+fn delete_cache(plan: &Plan, router: &mut Router) {
+    for group in 0..plan.groups {
+        router.call(
+            group,
+            [command!["DEL"], plan.keys(group, "cache", workload::CACHE_KEYS)].concat(),
+        );
+    }
 }
 
 fn evicted_keys(port: u16) -> u64 {

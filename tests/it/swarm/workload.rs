@@ -44,7 +44,7 @@ pub(super) const HASHES: usize = 3;
 pub(super) const SORTED_SETS: usize = 3;
 pub(super) const ACCOUNTS: usize = 6;
 pub(super) const BRIEF_KEYS: usize = 20;
-const CACHE_KEYS: usize = 2000;
+pub(super) const CACHE_KEYS: usize = 2000;
 /// The keys `page:N` of all groups fill half of the device of tiered storage.
 const PAGE_KEYS: usize = 300;
 const PAGE_BYTES: usize = 8000;
