@@ -202,7 +202,8 @@ impl KeyspaceCounts {
     /// counts from a rollback.
     pub fn advance(&mut self, earlier: KeyspaceCounts, now: KeyspaceCounts) {
         for (count, (before, after)) in self.0.iter_mut().zip(earlier.0.into_iter().zip(now.0)) {
-            *count = count.wrapping_add(after.wrapping_sub(before));
+            // `CONFIG RESETSTAT` may have discarded what the rollback would undo.
+            *count = (*count + after).saturating_sub(before);
         }
     }
 }
@@ -244,6 +245,18 @@ impl WorkerStats {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rollback_after_a_reset_during_a_suspension_leaves_zero() {
+        let stats = WorkerStats::new(0);
+        let mut start = stats.keyspace_counts();
+        stats.keyspace_hits.add(2);
+        let suspended = stats.keyspace_counts();
+        stats.reset();
+        start.advance(suspended, stats.keyspace_counts());
+        stats.rollback(start);
+        assert_eq!(stats.keyspace_hits.get(), 0);
+    }
 
     #[test]
     fn rollback_after_a_reset_leaves_zero() {
