@@ -18,6 +18,7 @@ use tsubame_base::shard::AtomicSlotSet;
 
 use super::SlotSet;
 use super::first_slot::FirstSlot;
+use super::node_id::NodeId;
 use super::nodes_conf::NodesFile;
 use super::settings::Millis;
 use super::slot_map::SlotMap;
@@ -309,6 +310,11 @@ impl ClusterHandle {
     /// Returns a number that stays the same while this node neither gains, loses nor moves a slot.
     pub fn slot_changes(&self) -> u64 {
         self.slot_changes.load(Ordering::SeqCst)
+    }
+
+    /// Returns `true` for a known node, unless its messages show that it is another kind of server.
+    pub fn is_tsubame(&self, id: &NodeId) -> bool {
+        self.read(|cluster| cluster.find(id).is_some_and(|key| !cluster.node(key).is_foreign))
     }
 
     /// Returns `true` if this node has received its first slot so recently that other nodes may not

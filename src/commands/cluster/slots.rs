@@ -339,13 +339,17 @@ fn replicate_first(
             server.replication.wait_for_replicas(target, time_limit, completion);
             return Ok(());
         };
-        let command = server.search.catalog().merge_command(cluster.map().my_id());
+        let map = cluster.map();
+        let command = server.search.catalog().merge_command(map.my_id());
+        // Otherwise, the target can get them in a later exchange.
+        let is_last_copy = map.owner_ids().len() == 1 && map.owned_slots().len() == 1;
         ask_node(server, address, (command, time_limit / 2), move |server, answer| {
-            // The target may be a Valkey server.
-            if let Err(error) = answer {
-                tracing::warn!(
-                    "Failed to send the search definitions ahead of slot {slot}: {error}"
-                );
+            if let Err(cause) = answer {
+                let text = format!("Failed to send the search definitions to the target: {cause}");
+                if is_last_copy {
+                    return completion.complete(server, Err(CommandError::text(text)));
+                }
+                tracing::warn!("CLUSTER SETSLOT: {text}");
             }
             match (replicas, time_limit.saturating_sub(started.elapsed())) {
                 (0, _) => completion.complete(server, Ok(())),
@@ -363,7 +367,8 @@ fn receiver_of_definitions(server: &Server, action: SetSlot<'_>) -> Option<(Stri
     let (SetSlot::Migrating(id), true) = (action, server.search.catalog().has_entries()) else {
         return None;
     };
-    let (id, map) = (NodeId::parse(id)?, server.sharding()?.map());
+    let cluster = server.sharding()?;
+    let (id, map) = (NodeId::parse(id).filter(|id| cluster.is_tsubame(id))?, cluster.map());
     let is_needed = !map.owner_ids().contains(&id) || map.owned_slots().len() == 1;
     map.address_of(&id, server.config.tls_replication.get()).filter(|_| is_needed)
 }

@@ -196,10 +196,14 @@ pub(super) fn sync_while(
     }
     search.synced_map_version.store(0, Ordering::Relaxed);
     for _ in 0..ROUNDS_MAX {
+        let digest = search.catalog().digest();
         let mut answers = other_catalogs(server, None, is_wanted)?;
         if answers.is_empty() {
             search.unsynced_flush.lock().take();
-            *search.synced_owners.lock() = map.owner_ids();
+            let mut synced_owners = search.synced_owners.lock();
+            if search.catalog().digest() == digest {
+                *synced_owners = map.owner_ids();
+            }
             search.synced_map_version.store(map.version, Ordering::Relaxed);
             return Ok(());
         }
@@ -452,17 +456,22 @@ fn receive(server: &Arc<Server>, ks: &mut Keyspace<'_>, mut entries: Entries) ->
     let flush = server.search.unsynced_flush.lock().clone();
     let ids = server.search.announced.lock().clone();
     let is_announced = |id: u64| ids.contains(&id) || ids.contains(&!id);
+    let own = server.search.catalog().entries();
     // A new owner has missed announcements. The source of its first slot checks the entries for it.
     if server.sharding().is_some_and(|it| it.map().owns_slots() && !it.is_new_owner())
-        && entries.resolve_conflicts(&server.search.catalog().entries(), &is_announced)
+        && entries.resolve_conflicts(&own, &is_announced)
     {
         server.search.synced_map_version.store(0, Ordering::Relaxed);
     }
+    let is_unchecked = entries.has_unexpected_timer(&own, &is_announced);
     let announced = entries.extract(&ids);
     if !announced.is_empty() {
         apply_entries(server, ks, announced, true)?;
     }
     apply_entries(server, ks, entries, false)?;
+    if is_unchecked {
+        server.search.synced_owners.lock().clear();
+    }
     let Some(((flushed, time_ms), owned)) = flush.zip(flushed_slots(server)) else { return Ok(()) };
     // Flushed slots that this node no longer owns may have belonged to another cluster.
     let slots = flushed.iter().filter(|slot| owned.contains(*slot)).collect();

@@ -16,7 +16,6 @@ use tokio::time::{Instant, interval, timeout};
 use tsubame_base::shard::WakeSet;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::TemporaryMemory;
-use tsubame_cluster::state::Cluster;
 use tsubame_config::ClientClass;
 use tsubame_consensus::ConsensusError;
 use tsubame_storage::oplog::{LogDecoder, LogFormat, Reader, RecordKind, write_command};
@@ -359,11 +358,9 @@ impl Export {
     /// sent. This node may have the only copy, which it loses with its last slot.
     fn unsent_definitions(&mut self) -> Vec<u8> {
         let (catalog, mut out) = (self.server.search.catalog(), Vec::new());
-        let is_tsubame =
-            |it: &Cluster| it.find(&self.job.target).is_some_and(|key| !it.node(key).is_foreign);
         let digest = catalog.digest();
         if catalog.has_entries()
-            && self.server.cluster.as_ref().is_some_and(|cluster| cluster.read(is_tsubame))
+            && self.server.cluster.as_ref().is_some_and(|it| it.is_tsubame(&self.job.target))
             && self.sent_catalog_digest.replace(digest) != Some(digest)
         {
             write_command(&mut out, catalog.merge_command(&self.job.source).view().iter());

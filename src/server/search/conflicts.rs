@@ -52,6 +52,16 @@ impl Entries {
         }
         has_conflicts
     }
+
+    /// Returns `true` if [`Entries::resolve_conflicts`] would reject a `TEMPORARY` index.
+    pub fn has_unexpected_timer(&self, own: &Self, is_announced: &dyn Fn(u64) -> bool) -> bool {
+        self.by_key.iter().any(|(key, entry)| {
+            let own = own.by_key.get(key);
+            own < Some(entry)
+                && kind(entry) == Kind::Temporary
+                && !is_expected(entry, own, is_announced)
+        })
+    }
 }
 
 impl Catalog {

@@ -57,7 +57,7 @@ pub struct SearchIndexes {
     pub indexer: Indexer,
     /// The version of the slot map with whose primaries the catalog was last the same, or 0.
     pub synced_map_version: AtomicU64,
-    /// The owners of slots with which the catalog was last the same.
+    /// The owners of slots that are known to have accepted the `TEMPORARY` indexes of the catalog.
     pub synced_owners: Mutex<HashSet<NodeId>>,
     /// A background job compares the catalog with theirs, or deletes expired indexes.
     pub has_job: AtomicBool,

@@ -192,7 +192,11 @@ fn only_slot_takes_the_definitions_along_key_by_key() {
     let mut cluster = lone_node(&format!("{0} {0}", key_slot(b"b")));
     let (new, source) = (add_primary(&mut cluster), &mut cluster.nodes[0].client());
     run(source, &[CREATE, TEMPORARY, "CONFIG SET cluster-allow-replica-migration no"]);
-    run(&mut cluster.nodes[new].client(), &["ACL SETUSER default -ft._catalog"]);
+    let target = &mut cluster.nodes[new].client();
+    run(target, &["ACL SETUSER default -ft._catalog -ft._merge"]);
+    let line = format!("CLUSTER SETSLOT {} MIGRATING {}", key_slot(b"b"), cluster.id(new));
+    cluster.wait_for_reply(0, &line, "-ERR Failed to send the search definitions");
+    run(target, &["ACL SETUSER default +ft._merge"]);
     move_slot_by_keys(&cluster, new, || ());
     assert_eq!(cluster.call(new, "FT._LIST"), "[+i, +t]");
 }
@@ -209,6 +213,23 @@ fn new_owner_does_not_rely_on_its_source_for_the_keys_of_a_drained_node() {
     let reply = cluster.nodes[new].client().call(&[&b"FT._MERGE"[..], &entries(&theirs, 0)]);
     assert_eq!(reply.to_string(), r#""""#);
     assert!(cluster.call(new, "INFO search").contains("of_indexes:0"));
+}
+
+#[test]
+fn source_does_not_confirm_an_index_that_reaches_its_target_later() {
+    let (mut cluster, theirs) = (lone_node(&format!("{0} {0}", key_slot(b"b"))), form(1, 1, ""));
+    let (new, source) = (add_primary(&mut cluster), &mut cluster.nodes[0].client());
+    let target = &mut cluster.nodes[new].client();
+    run(source, &[CREATE, "CONFIG SET cluster-allow-replica-migration no"]);
+    [source, &mut *target]
+        .into_iter()
+        .for_each(|it| run(it, &["ACL SETUSER default -ft._catalog"]));
+    run(&mut theirs.nodes[0].client(), &[TEMPORARY]);
+    move_slot_by_keys(&cluster, new, || {
+        target.call(&[&b"FT._MERGE"[..], &entries(&theirs, 0)]);
+        assert_eq!(call(target, "FT._LIST"), "[+i, +t]");
+    });
+    assert_eq!(call(target, "FT._LIST"), "[+i]");
 }
 
 #[test]
