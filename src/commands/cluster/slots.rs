@@ -308,14 +308,19 @@ fn replicate_first(
     timeout_ms: u64,
 ) -> Result<bool, CommandError> {
     let (server, worker) = (cx.server, cx.worker);
-    let Some(pending_reply) = &cx.pending_reply else { return Ok(false) };
+    let receiver = receiver_of_definitions(server, action);
+    // With another owner, the target can get the definitions in a later exchange.
+    let is_only_copy = receiver.is_some() && cluster(server)?.map().owner_ids().len() == 1;
+    let Some(pending_reply) = &cx.pending_reply else {
+        let text = "The target needs the search definitions first. Send this command outside MULTI";
+        return if is_only_copy { Err(CommandError::err(text)) } else { Ok(false) };
+    };
     if let Some(pending) = &pending_reply {
         // Keep the outcome. The command runs again if it has to wait for the barrier, and would
         // never finish on a busy server if it waited for the replicas each time.
         return pending.outcome().ok_or(WaitReason::Completion)?.result.clone().map(|()| true);
     }
     let replicas = server.replication.count_acked(0, false);
-    let receiver = receiver_of_definitions(server, action);
     if replicas == 0 && receiver.is_none() {
         return Ok(false);
     }
@@ -339,14 +344,11 @@ fn replicate_first(
             server.replication.wait_for_replicas(target, time_limit, completion);
             return Ok(());
         };
-        let map = cluster.map();
-        let command = server.search.catalog().merge_command(map.my_id());
-        // Otherwise, the target can get them in a later exchange.
-        let is_last_copy = map.owner_ids().len() == 1 && map.owned_slots().len() == 1;
+        let command = server.search.catalog().merge_command(cluster.map().my_id());
         ask_node(server, address, (command, time_limit / 2), move |server, answer| {
             if let Err(cause) = answer {
                 let text = format!("Failed to send the search definitions to the target: {cause}");
-                if is_last_copy {
+                if is_only_copy {
                     return completion.complete(server, Err(CommandError::text(text)));
                 }
                 tracing::warn!("CLUSTER SETSLOT: {text}");

@@ -197,6 +197,8 @@ fn only_slot_takes_the_definitions_along_key_by_key() {
     let line = format!("CLUSTER SETSLOT {} MIGRATING {}", key_slot(b"b"), cluster.id(new));
     cluster.wait_for_reply(0, &line, "-ERR Failed to send the search definitions");
     run(target, &["ACL SETUSER default +ft._merge"]);
+    run(source, &["MULTI", &line]);
+    assert!(call(source, "EXEC").contains("outside MULTI"));
     move_slot_by_keys(&cluster, new, || ());
     assert_eq!(cluster.call(new, "FT._LIST"), "[+i, +t]");
 }
