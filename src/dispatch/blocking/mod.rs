@@ -89,7 +89,8 @@ pub(super) fn block_client(call: &mut Call<'_>, request: BlockRequest, start: u6
     // The wait is numbered under the latches of the keys, so numbers ascend in every wait queue.
     let number = executor.server.engine.next_wait_number.fetch_add(1, Ordering::Relaxed);
     let handle = Arc::new(BlockHandle::new(number));
-    let keys: Vec<KeyId> = command.key_names(*args).map(|key| key.id()).collect();
+    let mut keys: Vec<KeyId> = command.key_names(*args).map(|key| key.id()).collect();
+    keys.shrink_to_fit();
     let shards = executor.shards_of(&keys);
     let owned_args = Arc::new(request.args.unwrap_or_else(|| OwnedArgs::copy(args)));
     let spent_ticks = executor.ticks().wrapping_sub(start);
@@ -108,10 +109,10 @@ pub(super) fn block_client(call: &mut Call<'_>, request: BlockRequest, start: u6
         keys,
         retry_at_ms: retry_ms.clone(),
     });
+    let waiter = Waiter::new(handle.clone(), request.kind, &shards, call);
     for key in &request.keys {
-        let waiter = Waiter { handle: handle.clone(), kind: request.kind, call: call.clone() };
         let key = Key::new(key);
-        executor.shard_mut(key.slot).waiters.add(client.db, &key, waiter, &shards);
+        executor.shard_mut(key.slot).waiters.add(client.db, &key, waiter.clone());
     }
     let has_deadline = request.deadline_ms.is_some();
     client.blocked = Some(Box::new(BlockedState {
@@ -252,7 +253,7 @@ fn serve_key(executor: &mut Executor, ready: &ReadyKey, policy: ColdPolicy) -> R
         let kind = data.db(ready.db).find(&key).map(|entry| entry.kind());
         let Some(waiter) = data.waiters.next(ready.db, &key, last_number, kind) else { break };
         last_number = Some(waiter.handle.number);
-        let Ok(blocked) = waiter.call.downcast::<BlockedCall>() else { break };
+        let Ok(blocked) = Arc::clone(&waiter.call).downcast::<BlockedCall>() else { break };
         if !blocked.keys.iter().all(|key| is_available(executor, *key)) {
             // Stop here to keep FIFO order: later waiters must not overtake this one.
             return Err(Stop::Conflict);

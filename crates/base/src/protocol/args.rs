@@ -155,7 +155,10 @@ pub struct OwnedArgs {
 
 impl OwnedArgs {
     pub fn copy(args: &Args<'_>) -> Self {
-        Self::from_slices(args.iter())
+        let base = Vec::with_capacity(args.iter().map(<[u8]>::len).sum());
+        let mut owned = Self { base, spans: Vec::with_capacity(args.len()) };
+        args.iter().for_each(|arg| owned.push(arg));
+        owned
     }
 
     pub fn from_slices<'a>(items: impl IntoIterator<Item = &'a [u8]>) -> Self {

@@ -43,13 +43,28 @@ impl BlockedKind {
     }
 }
 
-/// A blocked client in the queue of a key.
-#[derive(Debug, Clone)]
+/// A blocked client. The queues of all its keys share it.
+#[derive(Debug)]
 pub struct Waiter {
     pub handle: Arc<BlockHandle>,
     pub kind: BlockedKind,
+    /// All shards that its command needs, if there are several.
+    shards: Option<Box<ShardSet>>,
     /// The state that `dispatch` needs to run the command again. It is opaque to this module.
     pub call: Arc<dyn Any + Send + Sync>,
+}
+
+impl Waiter {
+    /// `shards` is the set of all shards that the command needs.
+    pub fn new(
+        handle: Arc<BlockHandle>,
+        kind: BlockedKind,
+        shards: &ShardSet,
+        call: Arc<dyn Any + Send + Sync>,
+    ) -> Arc<Self> {
+        let shards = shards.iter().nth(1).map(|_| Box::new(*shards));
+        Arc::new(Self { handle, kind, shards, call })
+    }
 }
 
 /// A key with at least one blocked client.
@@ -58,7 +73,7 @@ struct BlockingKey {
     db: u16,
     name: Box<[u8]>,
     /// Waiters in arrival order, which is also the order of their sequence numbers.
-    queue: VecDeque<Waiter>,
+    queue: VecDeque<Arc<Waiter>>,
     /// Number of waiters that read through a consumer group.
     group_waiters: usize,
     /// The key has changed and is queued for serving its waiters.
@@ -123,12 +138,12 @@ impl Waiters {
     /// Returns the clients that are blocked on a key with this hash in any database.
     pub fn for_hash(&self, hash: u64) -> impl Iterator<Item = &Waiter> {
         let waiters = self.keys.get(&hash).into_iter().flatten().flat_map(|key| &key.queue);
-        waiters.filter(|waiter| !waiter.handle.has_ended())
+        waiters.map(Arc::as_ref).filter(|waiter| !waiter.handle.has_ended())
     }
 
-    /// Adds a waiter. `shards` is the set of all shards that its command needs.
-    pub fn add(&mut self, db: u16, key: &Key<'_>, waiter: Waiter, shards: &ShardSet) {
-        self.cross_shard.add(waiter.handle.number, shards);
+    /// Appends a waiter to the queue of a key.
+    pub fn add(&mut self, db: u16, key: &Key<'_>, waiter: Arc<Waiter>) {
+        self.cross_shard.add(&waiter);
         let same_hash = self.keys.entry(key.hash).or_default();
         let found = same_hash.iter().position(|other| other.db == db && *other.name == *key.bytes);
         let index = found.unwrap_or_else(|| {
@@ -153,7 +168,7 @@ impl Waiters {
         key: &Key<'_>,
         after: Option<u64>,
         kind: Option<ObjType>,
-    ) -> Option<Waiter> {
+    ) -> Option<Arc<Waiter>> {
         let key = self.find(db, key)?;
         let first = after.map_or(0, |number| key.position(number + 1));
         let mut rest = key.queue.range(first..);
@@ -177,17 +192,17 @@ impl Waiters {
 
     /// Removes a client from the queue of a key.
     pub fn remove(&mut self, db: u16, key: &Key<'_>, handle: &BlockHandle) {
-        self.cross_shard.remove(handle.number);
-        let Some(found) = self.find(db, key) else { return };
-        let range = found.position(handle.number)..found.position(handle.number + 1);
-        let removed = found.queue.drain(range);
-        found.group_waiters -=
-            removed.filter(|waiter| waiter.kind == BlockedKind::StreamGroup).count();
-        if !found.queue.is_empty() {
-            found.queue.shrink_if_sparse();
+        let Some(same_hash) = self.keys.get_mut(&key.hash) else { return };
+        let Some(found) = same_hash.iter_mut().find(|it| it.db == db && *it.name == *key.bytes)
+        else {
             return;
+        };
+        let range = found.position(handle.number)..found.position(handle.number + 1);
+        for waiter in found.queue.drain(range) {
+            found.group_waiters -= usize::from(waiter.kind == BlockedKind::StreamGroup);
+            self.cross_shard.remove(&waiter);
         }
-        if let Some(same_hash) = self.keys.get_mut(&key.hash) {
+        if found.queue.is_empty() {
             same_hash.retain(|other| !other.queue.is_empty());
             if same_hash.is_empty() {
                 self.keys.remove(&key.hash);
@@ -195,7 +210,10 @@ impl Waiters {
             } else if same_hash.len() <= same_hash.capacity() / 4 {
                 same_hash.shrink_to_fit();
             }
+        } else {
+            found.queue.shrink_if_sparse();
         }
+        self.cross_shard.refresh(self.keys.values().flatten().flat_map(|key| &key.queue));
     }
 
     /// Adds the shards that may be needed to serve the waiters of this shard.
@@ -214,32 +232,39 @@ impl Waiters {
 /// before it serves a waiter, so that union is cached here.
 #[derive(Debug, Default)]
 struct CrossShardWaits {
-    waits: HashMap<u64, ShardSet>,
-    /// The union of all `waits`. It may still include shards of removed waits.
+    /// The union of their shards. It may still include shards of removed waits.
     shards: ShardSet,
-    /// Number of waits removed since `shards` was last recomputed.
+    /// Number of entries in all queues of the shard.
+    entries: usize,
+    /// Number of those that need more than one shard.
+    count: usize,
+    /// Number of such entries removed since `shards` was last recomputed.
     removed: usize,
 }
 
 impl CrossShardWaits {
-    fn add(&mut self, number: u64, shards: &ShardSet) {
-        if shards.iter().nth(1).is_some() {
-            self.waits.insert(number, *shards);
+    fn add(&mut self, waiter: &Waiter) {
+        self.entries += 1;
+        if let Some(shards) = &waiter.shards {
+            self.count += 1;
             self.shards.insert_all(shards);
         }
     }
 
-    /// Removes a wait. The union is recomputed lazily, at amortized constant cost per removal.
-    fn remove(&mut self, number: u64) {
-        if self.waits.remove(&number).is_none() {
-            return;
+    fn remove(&mut self, waiter: &Waiter) {
+        self.entries -= 1;
+        if waiter.shards.is_some() {
+            self.count -= 1;
+            self.removed += 1;
         }
-        self.waits.shrink_if_sparse();
-        self.removed += 1;
-        if self.removed >= self.waits.len() {
-            self.removed = 0;
-            self.shards = ShardSet::EMPTY;
-            self.waits.values().for_each(|shards| self.shards.insert_all(shards));
+    }
+
+    /// Recomputes the union from all entries, if that has an amortized constant cost per removal.
+    fn refresh<'a>(&mut self, entries: impl Iterator<Item = &'a Arc<Waiter>>) {
+        if self.removed > 0 && (self.count == 0 || self.removed >= self.entries) {
+            (self.removed, self.shards) = (0, ShardSet::EMPTY);
+            let sets = entries.filter_map(|waiter| waiter.shards.as_deref()).take(self.count);
+            sets.for_each(|shards| self.shards.insert_all(shards));
         }
     }
 }
@@ -262,10 +287,9 @@ mod tests {
         shards: &ShardSet,
     ) -> Arc<BlockHandle> {
         let handle = Arc::new(BlockHandle::new(number));
+        let waiter = Waiter::new(handle.clone(), BlockedKind::List, shards, Arc::new(()));
         for key in keys {
-            let (handle, call) = (handle.clone(), Arc::new(()));
-            let waiter = Waiter { handle, kind: BlockedKind::List, call };
-            waiters.add(0, &Key::new(key.as_bytes()), waiter, shards);
+            waiters.add(0, &Key::new(key.as_bytes()), waiter.clone());
         }
         handle
     }
@@ -311,8 +335,7 @@ mod tests {
         assert!(!waiters.mark_ready(0, &key, None));
         let handle = Arc::new(BlockHandle::new(1));
         let (kind, call) = (BlockedKind::StreamGroup, Arc::new(()));
-        let waiter = Waiter { handle: handle.clone(), kind, call };
-        waiters.add(0, &key, waiter, &ShardSet::EMPTY);
+        waiters.add(0, &key, Waiter::new(handle.clone(), kind, &ShardSet::EMPTY, call));
         assert!(waiters.mark_ready(0, &key, None));
         assert_eq!(waiters.next(0, &key, None, None).map(|waiter| waiter.kind), Some(kind));
         waiters.clear_ready(0, &key);
@@ -346,7 +369,7 @@ mod tests {
         let handles: Vec<_> =
             (1..=4).map(|n| wait(&mut waiters, n, &keys, &shard_set([0, n as usize]))).collect();
         wait(&mut waiters, 5, &keys, &shard_set([9]));
-        assert_eq!((waiters.len(), waiters.cross_shard.waits.len()), (100, 4));
+        assert_eq!((waiters.len(), waiters.cross_shard.count), (100, 400));
         let mut after_each = Vec::new();
         for handle in &handles {
             let mut set = ShardSet::default();
@@ -354,7 +377,10 @@ mod tests {
             after_each.push(set.iter().collect::<Vec<_>>());
             keys.iter().for_each(|key| waiters.remove(0, &Key::new(key.as_bytes()), handle));
         }
-        assert_eq!(after_each, [&[0, 1, 2, 3, 4][..], &[0, 1, 2, 3, 4], &[0, 3, 4], &[0, 4]]);
+        assert_eq!(
+            after_each,
+            [&[0, 1, 2, 3, 4][..], &[0, 1, 2, 3, 4], &[0, 1, 2, 3, 4], &[0, 3, 4]]
+        );
         assert!(waiters.cross_shard.shards.is_empty());
     }
 }
