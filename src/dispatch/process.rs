@@ -31,6 +31,9 @@ pub fn process(
     args: &Args<'_>,
     out: &mut Vec<u8>,
 ) -> Result<(), WaitReason> {
+    if !executor.is_in_batch() && executor.server.debug.is_sleeping.load(Ordering::Relaxed) {
+        return Err(WaitReason::Latch);
+    }
     let push_mode = client.push_mode();
     if client.info.has_pending_pushes() {
         push_delivery::drain_pushes(executor, client, push_mode, out);

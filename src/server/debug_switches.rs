@@ -19,6 +19,8 @@ pub struct DebugSwitches {
     pub scripts_allow_all_commands: AtomicBool,
     /// `DEBUG SET-SKIP-CHECKSUM-VALIDATION`: payloads are accepted regardless of their checksum.
     pub skips_checksums: AtomicBool,
+    /// `DEBUG SLEEP` holds the barrier. Commands that need no locks wait too.
+    pub is_sleeping: AtomicBool,
     /// `DEBUG PAUSE-CRON`: the workers skip their cron.
     pub cron_paused: AtomicBool,
     /// `DEBUG FORCE-DEFRAG`: defragmentation runs continuously and moves every small allocation.
@@ -44,6 +46,7 @@ impl Default for DebugSwitches {
             active_expire: AtomicBool::new(true),
             scripts_allow_all_commands: AtomicBool::new(false),
             skips_checksums: AtomicBool::new(false),
+            is_sleeping: AtomicBool::new(false),
             cron_paused: AtomicBool::new(false),
             forces_defrag: AtomicBool::new(false),
             reply_resizing: AtomicBool::new(true),

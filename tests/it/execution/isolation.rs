@@ -823,3 +823,28 @@ fn expiry_of_other_keys_does_not_restart_a_long_script() {
     assert_eq!(holder.release(), "$-1");
     assert!(call(client, "INFO threads").contains("transaction_retries=0"));
 }
+
+/// The tests of redis-rs use it to make a server unresponsive.
+#[test]
+fn debug_sleep_delays_commands_without_keys_on_all_workers() {
+    let server = crate::support::commands::start(&["--threads", "4"]);
+    let [sleeper, clients @ ..] = &mut [(); 9].map(|()| server.client());
+    let seconds = Duration::from_secs(2);
+    let start = Instant::now();
+    sleeper.send(&["DEBUG", "SLEEP", "2"]).expect("the server accepts the request");
+    // Each client is answered at once until the sleep begins, and then only when it has ended.
+    let longest_wait = |client: &mut Client| {
+        let mut longest = Duration::ZERO;
+        while start.elapsed() < seconds {
+            let sent = Instant::now();
+            assert_replies(client, &[("PING", "+PONG"), ("SELECT 1", "+OK")]);
+            longest = longest.max(sent.elapsed());
+        }
+        longest
+    };
+    std::thread::scope(|scope| {
+        for client in clients {
+            scope.spawn(|| assert!(longest_wait(client) > seconds / 4));
+        }
+    });
+}

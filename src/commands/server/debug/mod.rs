@@ -178,7 +178,12 @@ fn sleep(cx: &mut ManualCx<'_>, seconds: &[u8]) -> CommandResult {
     let seconds: f64 =
         std::str::from_utf8(seconds).ok().and_then(|text| text.parse().ok()).unwrap_or(0.0);
     if let Ok(duration) = Duration::try_from_secs_f64(seconds) {
-        cx.with_barrier(|_| std::thread::sleep(duration))?;
+        let server = cx.server.clone();
+        cx.with_barrier(|_| {
+            server.debug.is_sleeping.store(true, Relaxed);
+            std::thread::sleep(duration);
+            server.debug.is_sleeping.store(false, Relaxed);
+        })?;
     }
     cx.reply.ok();
     Ok(())
