@@ -32,7 +32,7 @@ use crate::server::slot_migrations::SlotMigrations;
 use crate::server::tiering::Tiering;
 use crate::server::{
     DebugSwitches, Engine, HeldMessages, HotKeyTracker, Listeners, Memory, Messaging, Network,
-    NodeStatus, PauseState, Placement, Server, Services, Workers,
+    NodeStatus, PauseState, Placement, Server, Services, WorkerInput, Workers,
 };
 use crate::session::{ClientRegistry, WorkerMailbox};
 
@@ -53,6 +53,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
     let threads = polls.len();
     let registries = || polls.iter().map(Poll::registry);
     let mailbox = |registry| Waker::new(registry, EventLoop::wake_token()).map(WorkerMailbox::new);
+    let input = |registry: &Registry| registry.try_clone().map(WorkerInput::new);
     let is_cluster = config.cluster_enabled.get();
     // One share per worker, plus one for the lazy-free thread.
     let accounting = Arc::new(MemoryAccounting::new(threads + 1));
@@ -75,7 +76,8 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
         },
         workers: Workers {
             mailboxes: registries().map(mailbox).collect::<Result<_, _>>()?,
-            selectors: registries().map(Registry::try_clone).collect::<Result<_, _>>()?,
+            inputs: registries().map(input).collect::<Result<_, _>>()?,
+            handovers: AtomicU64::new(0),
             stats: (0..threads).map(|_| Arc::new(WorkerStats::new(commands.all().len()))).collect(),
             conn_counts: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
             placement: Placement::new(threads).into(),

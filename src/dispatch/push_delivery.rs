@@ -72,7 +72,6 @@ pub(super) fn drain_pushes(
     out: &mut Vec<u8>,
 ) {
     let mut taken_bytes = 0;
-    let conn = client.conn;
     let mut delivered = Vec::new();
     executor.server.workers.mailboxes[executor.worker_id].take_matching(
         &mut delivered,
@@ -83,9 +82,9 @@ pub(super) fn drain_pushes(
             if client.info.is_over_push_limit() {
                 return false;
             }
-            let Ok(at) = to.binary_search(&conn) else { return false };
+            let Ok(at) = to.binary_search(&client.id) else { return false };
             to.remove(at);
-            out.extend_from_slice(push.encoded_for(push_mode));
+            push.write_to(push_mode, out);
             taken_bytes += push.accounted_bytes();
             to.is_empty()
         },

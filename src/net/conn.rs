@@ -1,10 +1,11 @@
 //! A client connection: its socket, its client state and its input and output buffers.
 
-use std::io;
+use std::collections::VecDeque;
+use std::io::{self, Read};
 use std::sync::atomic::Ordering;
 
 use rustix::buffer::spare_capacity;
-use tsubame_base::protocol::{PartialRequest, RequestLimits};
+use tsubame_base::protocol::{PartialRequest, REQUEST_BYTES_MAX, RequestLimits};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_base::sys::lazy_free;
 use tsubame_transport::socket::Socket;
@@ -46,6 +47,9 @@ pub(super) struct Conn {
     pub(super) read_closed: bool,
     /// Input that has not been executed: an incomplete request, or the requests that follow a wait.
     pub(super) query_buffer: Vec<u8>,
+    /// Input that was received while the client was blocked or paused. Reads return it in place of
+    /// the socket's, so that a round never has to parse all of it.
+    read_ahead: VecDeque<u8>,
     /// The parser state for the incomplete request at the start of the query buffer.
     pub(super) resume: Option<Box<PartialRequest>>,
     /// The query buffer holds a request that exceeds the limits for unauthenticated clients, but an
@@ -53,12 +57,14 @@ pub(super) struct Conn {
     pub(super) awaits_auth: bool,
     /// It has waited for a fiber and is next in line.
     pub(super) has_fiber_turn: bool,
-    /// Its next round retries a command after backpressure, and reads no further input.
+    /// Its next round retries a command after backpressure or a fence, and reads no further input.
     pub(super) has_backpressure: bool,
+    /// The number of received bytes whose requests need no further publish fence.
+    pub(super) fenced_bytes: u64,
     pub(super) usage: Usage,
     /// The recent peak size of buffered input.
     pub(super) query_peak: usize,
-    /// Push messages were queued in the output and have not been sent.
+    /// Push messages were queued in the output, and the connection waits for its turn to send.
     pub(super) has_unsent_pushes: bool,
     /// Memory usage without any buffers.
     base_bytes: usize,
@@ -123,9 +129,6 @@ const QUERY_BUFFER_IDLE_MS: u64 = 2000;
 /// A client that has been idle for longer than this loses the copy that `DUMP-PIECES` has taken.
 const OPEN_DUMP_IDLE_MS: u64 = 60_000;
 
-/// Queued push messages are sent as soon as they reach this size.
-const PUSH_BATCH_BYTES_MAX: usize = 64 * 1024;
-
 /// Minimum reported size of a client's reply buffer.
 const REPLY_BUFFER_BYTES_MIN: u32 = 1024;
 
@@ -154,10 +157,12 @@ impl Conn {
             readable: true,
             read_closed: false,
             query_buffer: Vec::new(),
+            read_ahead: VecDeque::new(),
             resume: None,
             awaits_auth: false,
             has_fiber_turn: false,
             has_backpressure: false,
+            fenced_bytes: 0,
             usage: Usage::default(),
             query_peak: 0,
             has_unsent_pushes: false,
@@ -208,25 +213,22 @@ impl Conn {
         }
         if !rest.is_empty() {
             self.output.push(rest);
+            if self.has_unsent_pushes {
+                return self.send_pending();
+            }
         }
         self.publish_output_bytes();
         Ok(())
     }
 
-    /// Queues a push message to be sent together with later ones, and sends the batch when it
+    /// Queues push messages to be sent together with later ones, and sends the batch when it
     /// becomes full. An error means that the connection is lost.
-    pub(super) fn queue_push(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let before = self.pending_bytes();
-        self.output.push(bytes);
+    pub(super) fn queue_pushes(&mut self, bytes: &SharedBytes) -> io::Result<()> {
+        let was_full = self.output.is_batch_full();
+        self.output.push_messages(bytes);
         self.publish_output_bytes();
-        let is_batch_full =
-            before < PUSH_BATCH_BYTES_MAX && self.pending_bytes() >= PUSH_BATCH_BYTES_MAX;
-        if is_batch_full {
-            let was_sending = self.can_send_more;
+        if !was_full && self.output.is_batch_full() {
             self.send_pending()?;
-            // The flush that follows resumes the output, unless this flag says that the event loop
-            // is already doing so.
-            self.can_send_more &= was_sending;
         }
         Ok(())
     }
@@ -347,7 +349,9 @@ impl Conn {
     /// Receives into `buffer`. Returns the number of bytes, or 0 at EOF.
     #[inline]
     pub(super) fn read_into(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if let Socket::Tls(socket) = &mut self.socket {
+        if !self.read_ahead.is_empty() {
+            return self.take_read_ahead(buffer);
+        } else if let Socket::Tls(socket) = &mut self.socket {
             let mut end = 0;
             let received_bytes = socket.receive(buffer.len(), |part| {
                 buffer[end..end + part.len()].copy_from_slice(part);
@@ -369,7 +373,13 @@ impl Conn {
         let len = self.query_buffer.len();
         let missing = self.resume.as_ref().map_or(0, |r| r.bytes_needed().saturating_sub(len));
         let capacity = self.query_buffer.capacity() - len;
-        if let Socket::Tls(socket) = &mut self.socket {
+        if !self.read_ahead.is_empty() {
+            let mut buffer = [0; QUERY_BUFFER_BYTES_MIN];
+            let count = self.take_read_ahead(&mut buffer)?;
+            self.query_buffer.reserve_exact(missing);
+            self.buffer_query(&buffer[..count]);
+            return Ok(count);
+        } else if let Socket::Tls(socket) = &mut self.socket {
             if capacity < missing {
                 self.query_buffer.reserve_exact(missing);
             }
@@ -389,6 +399,54 @@ impl Conn {
         let received_bytes = self.socket.receive(spare_capacity(&mut self.query_buffer))?;
         self.readable = received_bytes == capacity || self.read_closed;
         Ok(received_bytes)
+    }
+
+    /// Receives once, for a client whose requests cannot run yet. Returns the number of bytes, or 0
+    /// at EOF.
+    pub(super) fn read_ahead(&mut self) -> io::Result<usize> {
+        let (mut earlier, mut buffer) = (std::mem::take(&mut self.read_ahead), [0; 32 * 1024]);
+        let result = self.read_into(&mut buffer).inspect(|len| earlier.extend(&buffer[..*len]));
+        self.read_ahead = earlier;
+        self.readable = true;
+        result
+    }
+
+    #[cold]
+    fn take_read_ahead(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.read_ahead.read(buffer)?;
+        if self.read_ahead.is_empty() {
+            self.read_ahead = VecDeque::new();
+        }
+        Ok(len)
+    }
+
+    /// Returns the number of received bytes that have not been executed.
+    #[inline]
+    pub(super) fn input_bytes(&self) -> usize {
+        self.query_buffer.len() + self.read_ahead.len()
+    }
+
+    /// Returns `true`, and reports it, if the input exceeds `client-query-buffer-limit`.
+    #[inline]
+    pub(super) fn is_over_input_limit(&self, executor: &Executor) -> bool {
+        let limit = executor.server.config.client_query_buffer_limit.get() as usize;
+        // As in Valkey, the commands that MULTI has queued count towards the limit.
+        let queued = self.client.multi.as_ref().map_or(0, |multi| multi.argument_bytes);
+        let is_over = self.input_bytes() + queued > limit.min(REQUEST_BYTES_MAX);
+        if is_over {
+            self.report_over_input_limit(executor);
+        }
+        is_over
+    }
+
+    #[cold]
+    fn report_over_input_limit(&self, executor: &Executor) {
+        executor.stats.client_query_buffer_limit_disconnections.add(1);
+        tracing::warn!(
+            "Closing client that reached max query buffer length: id={} addr={}",
+            self.client.id,
+            self.client.info.addr
+        );
     }
 
     /// Continues the TLS handshake, and buffers any application data that follows it. Returns
@@ -523,7 +581,7 @@ impl Conn {
     pub(super) fn publish_query_buffer_stats(&self) {
         let info = &self.client.info;
         let parsed = self.resume.as_ref().map_or(0, |resume| resume.parsed_bytes());
-        let unparsed = self.query_buffer.len().saturating_sub(parsed);
+        let unparsed = self.input_bytes().saturating_sub(parsed);
         let free = self.query_buffer.capacity() - self.query_buffer.len();
         info.query_bytes.store(unparsed as u64, Ordering::Relaxed);
         info.args_bytes.store(parsed as u64, Ordering::Relaxed);
@@ -533,7 +591,8 @@ impl Conn {
     /// Reports the connection's memory usage to the client registry, if it has changed.
     #[inline]
     pub(super) fn update_memory_usage(&mut self, registry: &ClientRegistry) {
-        let buffers = self.query_buffer.capacity() + self.output.capacity();
+        let buffers =
+            self.query_buffer.capacity() + self.read_ahead.capacity() + self.output.capacity();
         let bytes = (self.base_bytes + buffers + self.client.state_bytes()) as u64;
         if bytes != self.reported_memory && !self.client.info.killed.load(Ordering::Relaxed) {
             self.reported_memory = bytes;

@@ -1,9 +1,10 @@
 //! The queue of replies that a socket has not accepted yet.
 
 use std::collections::VecDeque;
-use std::io::{self, Write};
+use std::io::{self, IoSlice, Write};
 use std::ops::Deref;
 
+use smallvec::SmallVec;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{TemporaryMemory, size_class};
 
@@ -14,6 +15,11 @@ const CHUNK_BYTES_MIN: usize = 16 * 1024;
 /// millisecond.
 pub(super) const SEND_BYTES_MAX: usize = 1 << 20;
 
+/// Push messages are collected until they have this size, or this number of chunks. One system
+/// call sends that many chunks.
+pub(super) const BATCH_BYTES_MAX: usize = 64 * 1024;
+const BATCH_CHUNKS_MAX: usize = 64;
+
 /// Replies count towards `maxmemory` once the client has been behind for this long.
 const GRACE_MS: u64 = 1000;
 
@@ -21,7 +27,7 @@ const GRACE_MS: u64 = 1000;
 #[derive(Debug)]
 enum Chunk {
     Owned(Vec<u8>, TemporaryMemory),
-    /// A large string that is shared with other owners, such as the keyspace.
+    /// A large string that is shared with the keyspace, or messages that have other recipients.
     Shared(SharedBytes),
 }
 
@@ -96,7 +102,22 @@ impl OutputQueue {
         }
     }
 
-    /// Appends a large string without copying it.
+    /// Returns `true` if waiting for more output would save no system calls.
+    pub(super) fn is_batch_full(&self) -> bool {
+        self.bytes >= BATCH_BYTES_MAX || self.chunks.len() >= BATCH_CHUNKS_MAX
+    }
+
+    /// Appends push messages. They are copied only for a client that has fallen behind, where many
+    /// small chunks would take more memory than their bytes.
+    pub(super) fn push_messages(&mut self, bytes: &SharedBytes) {
+        if self.is_batch_full() && bytes.len() < CHUNK_BYTES_MIN {
+            self.push(bytes);
+        } else {
+            self.push_shared(bytes.clone());
+        }
+    }
+
+    /// Appends bytes without copying them.
     pub(super) fn push_shared(&mut self, bytes: SharedBytes) {
         if !bytes.is_empty() {
             self.bytes += bytes.len();
@@ -126,23 +147,48 @@ impl OutputQueue {
     /// `true` if the writer may accept more.
     pub(super) fn send(&mut self, mut writer: impl Write, max: usize) -> io::Result<bool> {
         let mut budget = max;
-        while let Some(first) = self.chunks.front() {
-            let bytes = &first[self.sent..];
-            let bytes = &bytes[..bytes.len().min(budget)];
-            let written = write_some(&mut writer, bytes)?;
-            self.sent += written;
-            self.bytes -= written;
-            budget -= written;
-            if self.sent < first.len() {
-                return Ok(budget == 0);
+        while !self.is_empty() {
+            if budget == 0 {
+                return Ok(true);
             }
-            self.capacity -= first.capacity();
-            self.chunks.pop_front();
-            self.sent = 0;
+            let result = writer.write_vectored(&self.front(budget));
+            match result {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => {
+                    budget -= written;
+                    self.consume(written);
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
         }
         self.chunks = VecDeque::new();
         self.since_ms = 0;
         Ok(true)
+    }
+
+    /// Returns up to `max` of the first unsent bytes.
+    fn front(&self, max: usize) -> SmallVec<[IoSlice<'_>; BATCH_CHUNKS_MAX]> {
+        let (mut sent, mut left) = (self.sent, max);
+        let slices = self.chunks.iter().take(BATCH_CHUNKS_MAX).map(|chunk| {
+            let bytes = &chunk[std::mem::take(&mut sent)..];
+            let bytes = &bytes[..bytes.len().min(left)];
+            left -= bytes.len();
+            IoSlice::new(bytes)
+        });
+        slices.take_while(|slice| !slice.is_empty()).collect()
+    }
+
+    /// Removes bytes that have been sent.
+    fn consume(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.sent += bytes;
+        while let Some(first) = self.chunks.front().filter(|first| first.len() <= self.sent) {
+            self.sent -= first.len();
+            self.capacity -= first.capacity();
+            self.chunks.pop_front();
+        }
     }
 }
 
@@ -182,6 +228,10 @@ mod tests {
             self.written.extend_from_slice(&bytes[..n]);
             self.capacity -= n;
             Ok(n)
+        }
+
+        fn write_vectored(&mut self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
+            self.write(&bufs.iter().map(|buf| &**buf).collect::<Vec<_>>().concat())
         }
 
         fn flush(&mut self) -> io::Result<()> {

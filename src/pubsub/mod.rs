@@ -1,8 +1,8 @@
 //! Pub/Sub: channels, patterns and shard channels, and their subscribers.
 //!
 //! The process has one registry behind reader-writer locks. Publishing reads it and subscribing
-//! writes it. A message is encoded once per protocol version and posted once per worker, however
-//! many of that worker's connections receive it.
+//! writes it. A message is encoded once, and posted once per worker, however many of that worker's
+//! connections receive it.
 //!
 //! # Ordering
 //! A message is posted to all mailboxes atomically, so all subscribers see any two messages in the
@@ -21,11 +21,10 @@ use parking_lot::RwLock;
 
 use crate::session::{ClientInfo, ConnId, PushMessage};
 use tsubame_base::glob;
-use tsubame_base::protocol::{Reply, RespVersion};
 use tsubame_base::sys::Buffer;
 
 pub use monitors::Monitors;
-pub use push_batch::PushBatch;
+pub use push_batch::{PushBatch, defer_wakeups, wake_deferred};
 pub use tracking::{Tracker, Trackers, TrackingMode};
 
 /// The subscribers of each channel or pattern, sorted by worker and slot.
@@ -40,6 +39,7 @@ pub struct PubSub {
     /// Number of subscriptions of all kinds. While it is 0, publishers skip the locks.
     subscription_count: AtomicUsize,
     was_used: AtomicBool,
+    has_script_published: AtomicBool,
 }
 
 /// The three kinds of subscription. Each has its own namespace.
@@ -48,17 +48,6 @@ pub enum ChannelKind {
     Channel,
     Pattern,
     Shard,
-}
-
-impl ChannelKind {
-    /// Returns the first element of a delivered message.
-    fn message_type(self) -> &'static str {
-        match self {
-            Self::Channel => "message",
-            Self::Pattern => "pmessage",
-            Self::Shard => "smessage",
-        }
-    }
 }
 
 impl PubSub {
@@ -87,6 +76,25 @@ impl PubSub {
         self.was_used.load(Ordering::Relaxed)
     }
 
+    /// Returns `true` if no client has a subscription.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.subscription_count.load(Ordering::Relaxed) == 0
+    }
+
+    /// Records that a script has published a message.
+    pub fn record_script_publish(&self) {
+        if !self.has_script_published() {
+            self.has_script_published.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns `true` if a script has ever published a message.
+    #[inline]
+    pub fn has_script_published(&self) -> bool {
+        self.has_script_published.load(Ordering::Relaxed)
+    }
+
     /// Unsubscribes a client. When this returns, all earlier messages are in its worker's mailbox.
     pub fn remove(&self, kind: ChannelKind, name: &[u8], conn: ConnId) {
         let mut names = self.map_of(kind).write();
@@ -111,24 +119,25 @@ impl PubSub {
         payload: &[u8],
         mut batch: PushBatch<'_>,
     ) -> usize {
-        if self.subscription_count.load(Ordering::Relaxed) == 0 {
+        if self.is_empty() {
             return 0;
         }
         let mut receivers = 0;
-        let mut add = |kind: ChannelKind, parts: &[&[u8]], to: &[Arc<ClientInfo>]| {
+        let mut add = |strings: &[&[u8]], to: &[Arc<ClientInfo>]| {
             receivers += to.len();
-            let write = |version| encode_message(version, kind, parts);
-            batch.add(to, &PushMessage::new(write(RespVersion::Resp2), write(RespVersion::Resp3)));
+            batch.add(to, &PushMessage::of_strings(strings));
         };
-        let direct = if is_sharded { ChannelKind::Shard } else { ChannelKind::Channel };
-        let names = self.map_of(direct).read();
+        let (names, kind) = match is_sharded {
+            true => (self.shard_channels.read(), "smessage"),
+            false => (self.channels.read(), "message"),
+        };
         if let Some(to) = names.get(channel) {
-            add(direct, &[channel, payload], to);
+            add(&[kind.as_bytes(), channel, payload], to);
         }
         let patterns = (!is_sharded).then(|| self.patterns.read());
         for (pattern, to) in patterns.iter().flat_map(|patterns| patterns.iter()) {
             if glob::matches(pattern, channel) {
-                add(ChannelKind::Pattern, &[pattern, channel, payload], to);
+                add(&[b"pmessage", pattern, channel, payload], to);
             }
         }
         batch.post();
@@ -137,7 +146,7 @@ impl PubSub {
 
     /// Returns the number of receivers that a message on `channel` would have.
     pub fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
-        if self.subscription_count.load(Ordering::Relaxed) == 0 {
+        if self.is_empty() {
             return 0;
         }
         if is_sharded {
@@ -176,7 +185,7 @@ impl PubSub {
         is_permitted: impl Fn(&[u8], bool) -> bool,
     ) -> Vec<Arc<ClientInfo>> {
         let mut found = Vec::new();
-        if self.subscription_count.load(Ordering::Relaxed) == 0 {
+        if self.is_empty() {
             return found;
         }
         for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
@@ -198,15 +207,4 @@ impl PubSub {
         let conns = |to: &[Arc<ClientInfo>]| to.iter().map(|client| client.conn()).collect();
         names.iter().filter(|(n, _)| is_removed(n)).map(|(n, to)| (n.clone(), conns(to))).collect()
     }
-}
-
-fn encode_message(version: RespVersion, kind: ChannelKind, parts: &[&[u8]]) -> Arc<[u8]> {
-    let mut out = Vec::new();
-    let mut reply = Reply::new(&mut out, version);
-    reply.push(parts.len() + 1);
-    reply.bulk_str(kind.message_type());
-    for part in parts {
-        reply.bulk(part);
-    }
-    out.into()
 }

@@ -44,7 +44,7 @@ impl Monitors {
     /// Sends a line to all monitors.
     pub fn feed(&self, line: Arc<[u8]>, mut batch: PushBatch<'_>) {
         let clients = self.clients.read();
-        batch.add(&clients, &PushMessage::new(line.clone(), line));
+        batch.add(&clients, &PushMessage::verbatim(line));
         batch.post();
     }
 }

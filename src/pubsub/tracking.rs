@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
-use tsubame_base::protocol::{Reply, RespVersion};
+use smallvec::SmallVec;
+use tsubame_base::protocol::Reply;
 use tsubame_base::sys::Buffer;
 use tsubame_storage::keyspace::{Invalidation, TrackingState};
 
@@ -112,57 +113,32 @@ impl TrackerTable {
     }
 }
 
-/// An invalidation message in its two forms.
-struct InvalidationMessage {
-    /// For the tracking client itself. This requires RESP3.
-    direct: PushMessage,
-    /// For a redirect target.
-    redirected: PushMessage,
-}
-
-impl InvalidationMessage {
-    /// Creates an invalidation for `keys`, or for all keys if it is `None`.
-    fn new(keys: Option<&[&[u8]]>) -> Self {
-        let write = |version, head: &[&str]| {
-            let mut out = Vec::new();
-            let mut reply = Reply::new(&mut out, version);
-            reply.push(head.len() + 1);
-            head.iter().for_each(|part| reply.bulk_str(part));
-            match keys {
-                Some(keys) => {
-                    reply.array(keys.len());
-                    keys.iter().for_each(|key| reply.bulk(key));
-                }
-                None => reply.null(),
-            }
-            Arc::<[u8]>::from(out)
-        };
-        let resp3 = write(RespVersion::Resp3, &["invalidate"]);
-        let resp2 = write(RespVersion::Resp2, &["message", INVALIDATION_CHANNEL]);
-        Self {
-            direct: PushMessage::resp3_only(resp3.clone()),
-            redirected: PushMessage::channel_message(resp2, resp3),
-        }
-    }
+/// Writes an invalidation for `keys`, or for all keys if it is `None`.
+fn write_invalidation(reply: &mut Reply<'_>, head: &[&str], keys: Option<&[&[u8]]>) {
+    reply.push(head.len() + 1);
+    head.iter().for_each(|part| reply.bulk_str(part));
+    let Some(keys) = keys else { return reply.null() };
+    reply.array(keys.len());
+    keys.iter().for_each(|key| reply.bulk(key));
 }
 
 /// Returns the message that tells a client that its redirect target is gone.
 fn broken_redirect_message(target: u64) -> PushMessage {
-    let mut out = Vec::new();
-    let mut reply = Reply::new(&mut out, RespVersion::Resp3);
-    reply.push(2);
-    reply.bulk_str("tracking-redir-broken");
-    reply.int(target as i64);
-    PushMessage::resp3_only(out.into())
+    PushMessage::resp3_only(|reply| {
+        reply.push(2);
+        reply.bulk_str("tracking-redir-broken");
+        reply.int(target as i64);
+    })
 }
 
-/// Adds an invalidation for these clients, or their redirect targets, to `batch`.
+/// Adds an invalidation for these clients, or their redirect targets, to `batch`. It covers `keys`,
+/// or all keys if that is `None`.
 fn add_invalidation<'t>(
     batch: &mut PushBatch<'_>,
-    invalidation: &InvalidationMessage,
+    keys: Option<&[&[u8]]>,
     trackers: impl Iterator<Item = &'t Arc<Tracker>>,
 ) {
-    let (mut direct, mut redirected) = (Vec::new(), Vec::new());
+    let (mut direct, mut redirected) = (Clients::new(), Clients::new());
     for tracker in trackers {
         tracker.was_invalidated.store(true, Ordering::Relaxed);
         match &tracker.redirect {
@@ -177,19 +153,32 @@ fn add_invalidation<'t>(
             Some(target) => redirected.push(target.clone()),
         }
     }
-    for (mut to, push) in [(direct, &invalidation.direct), (redirected, &invalidation.redirected)] {
-        to.sort_by_key(|info| info.conn());
-        // The redirect target of several clients gets one message for each of them.
-        while !to.is_empty() {
-            let mut duplicates = Vec::new();
-            to.dedup_by(|a, b| {
-                let is_same = a.id == b.id;
-                duplicates.extend(is_same.then(|| a.clone()));
-                is_same
-            });
-            batch.add(&to, push);
-            to = duplicates;
-        }
+    let push = || PushMessage::resp3_only(|it| write_invalidation(it, &["invalidate"], keys));
+    if !direct.is_empty() {
+        add_for_each(batch, direct, &push());
+    }
+    if !redirected.is_empty() {
+        let head = ["message", INVALIDATION_CHANNEL];
+        let push = push().with_resp2_message(|it| write_invalidation(it, &head, keys));
+        add_for_each(batch, redirected, &push);
+    }
+}
+
+type Clients = SmallVec<[Arc<ClientInfo>; 4]>;
+
+/// Adds a message for each element of `to`. The redirect target of several clients appears, and
+/// gets the message, once for each of them.
+fn add_for_each(batch: &mut PushBatch<'_>, mut to: Clients, push: &PushMessage) {
+    to.sort_by_key(|info| info.conn());
+    while !to.is_empty() {
+        let mut duplicates = Clients::new();
+        to.dedup_by(|a, b| {
+            let is_same = a.id == b.id;
+            duplicates.extend(is_same.then(|| a.clone()));
+            is_same
+        });
+        batch.add(&to, push);
+        to = duplicates;
     }
 }
 
@@ -264,14 +253,14 @@ impl Trackers {
         };
         let readers =
             stale.readers.iter().filter_map(|id| table.clients.get(id)).filter(should_notify);
-        add_invalidation(&mut batch, &InvalidationMessage::new(Some(&[&stale.key])), readers);
+        add_invalidation(&mut batch, Some(&[&stale.key]), readers);
         batch.post();
     }
 
     /// Sends an invalidation to one client, whatever its mode.
     pub fn invalidate_for_client(&self, id: u64, key: &[u8], mut batch: PushBatch<'_>) {
-        let (table, message) = (self.0.read(), InvalidationMessage::new(Some(&[key])));
-        add_invalidation(&mut batch, &message, table.clients.get(&id).into_iter());
+        let table = self.0.read();
+        add_invalidation(&mut batch, Some(&[key]), table.clients.get(&id).into_iter());
         batch.post();
     }
 
@@ -299,17 +288,13 @@ impl Trackers {
             };
             let names: Vec<&[u8]> = keys.iter().map(|(key, _)| *key).collect();
             let others = trackers.clone().filter(|tracker| !is_loop(tracker));
-            add_invalidation(&mut batch, &InvalidationMessage::new(Some(&names)), others);
+            add_invalidation(&mut batch, Some(&names), others);
             for tracker in trackers.filter(|tracker| is_loop(tracker)) {
                 let changed_by_others =
                     keys.iter().filter(|(_, writer_id)| *writer_id != tracker.info.id);
                 let names: Vec<&[u8]> = changed_by_others.map(|(key, _)| *key).collect();
                 if !names.is_empty() {
-                    add_invalidation(
-                        &mut batch,
-                        &InvalidationMessage::new(Some(&names)),
-                        std::iter::once(tracker),
-                    );
+                    add_invalidation(&mut batch, Some(&names), std::iter::once(tracker));
                 }
             }
         }
@@ -319,7 +304,7 @@ impl Trackers {
     /// Tells all tracking clients to invalidate their whole cache.
     pub fn invalidate_all(&self, mut batch: PushBatch<'_>) {
         let table = self.0.read();
-        add_invalidation(&mut batch, &InvalidationMessage::new(None), table.clients.values());
+        add_invalidation(&mut batch, None, table.clients.values());
         batch.post();
     }
 }

@@ -16,7 +16,6 @@ use tsubame_storage::keyspace::{LockSet, WatchFlag};
 use tsubame_storage::rdb::PayloadWriter;
 use tsubame_storage::tier::Fetches;
 
-use super::publish_fence::PublishFence;
 use crate::pubsub::{ChannelKind, Tracker};
 use crate::server::command::{Command, CommandError, PendingReply, TimeoutReply, WaitTarget};
 use crate::server::replication::{ReplicaHandshake, SyncRequest};
@@ -339,7 +338,6 @@ pub struct Client {
     pub dump: Option<Box<OpenDump>>,
     /// What it has declared with `HIMPORT PREPARE`. A rollback keeps a second reference.
     pub fieldsets: Option<Arc<super::Fieldsets>>,
-    pub(super) publish_fence: PublishFence,
     /// Number of commands that it has run.
     pub commands: u64,
     /// The `REPLCONF` options of a replica.
@@ -392,7 +390,6 @@ impl Client {
             pending_reply: None,
             dump: None,
             fieldsets: None,
-            publish_fence: PublishFence::default(),
             commands: 0,
             replica_handshake: None,
             sync_request: None,
@@ -605,7 +602,11 @@ impl Client {
     }
 
     pub fn push_mode(&self) -> PushMode {
-        PushMode { version: self.resp, is_subscribed: self.flags.intersects(ClientFlags::PUBSUB) }
+        match self.resp {
+            RespVersion::Resp3 => PushMode::Resp3,
+            _ if self.flags.intersects(ClientFlags::PUBSUB) => PushMode::Resp2Subscribed,
+            _ => PushMode::Resp2,
+        }
     }
 
     /// Implements `CLIENT REPLY`.

@@ -17,7 +17,6 @@ pub mod member_auth;
 mod notify;
 mod pause;
 mod placement;
-mod publish_fence;
 pub mod replication;
 pub mod search;
 mod services;
@@ -26,6 +25,7 @@ mod status;
 pub mod tiering;
 mod users;
 mod watchdog;
+mod worker_input;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -70,6 +70,7 @@ pub use placement::{Affinity, ConnLoad, Placement};
 pub use services::{LogSink, Services};
 pub use status::{NodeStatus, RejectReason};
 pub use watchdog::Watchdog;
+pub use worker_input::WorkerInput;
 
 /// The lowest effective value of `maxmemory-clients`.
 const CLIENT_MEMORY_MIN: u64 = 128 * 1024;
@@ -143,8 +144,9 @@ pub struct Engine {
 /// The shared state of the workers. Each slice is indexed by worker ID.
 pub struct Workers {
     pub mailboxes: Box<[WorkerMailbox]>,
-    /// The event queue of each worker. It is readable while the worker has events to handle.
-    pub selectors: Box<[mio::Registry]>,
+    pub inputs: Box<[WorkerInput]>,
+    /// The number of connections that one worker has passed to another.
+    pub handovers: AtomicU64,
     pub stats: Box<[Arc<WorkerStats>]>,
     /// The number of connections of each worker, for assigning new ones.
     pub conn_counts: Box<[AtomicUsize]>,

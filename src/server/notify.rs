@@ -77,14 +77,15 @@ impl Server {
 
     fn notify_keyspace_event(&self, name: &str, db: u16, key: &[u8]) {
         let classes = self.config.notify_keyspace_events.get();
-        if classes & NotifyClass::KEYSPACE.0 != 0 {
-            let mut channel = format!("__keyspace@{db}__:").into_bytes();
-            channel.extend_from_slice(key);
-            self.publish(false, &channel, name.as_bytes());
-        }
-        if classes & NotifyClass::KEYEVENT.0 != 0 {
-            self.publish(false, format!("__keyevent@{db}__:{name}").as_bytes(), key);
-        }
+        let mut db_text = itoa::Buffer::new();
+        let mut publish = |class: NotifyClass, prefix: &[u8], suffix: &[u8], payload: &[u8]| {
+            if classes & class.0 != 0 && !self.messaging.pubsub.is_empty() {
+                let channel = [prefix, db_text.format(db).as_bytes(), b"__:", suffix].concat();
+                self.publish(false, &channel, payload);
+            }
+        };
+        publish(NotifyClass::KEYSPACE, b"__keyspace@", key, name.as_bytes());
+        publish(NotifyClass::KEYEVENT, b"__keyevent@", name.as_bytes(), key);
     }
 
     /// Publishes the subkey notifications of Redis 8.8. A name in a payload follows its length.

@@ -1,79 +1,61 @@
-//! Keeps a `PUBLISH` from overtaking a `SUBSCRIBE` that a delayed worker has not read yet.
+//! Shows other threads whether a worker has input that it has not looked at.
 //!
-//! Some clients, such as Celery's result backend, do not wait for the reply to `SUBSCRIBE` before
-//! they cause the message. A single thread handles requests in about their order of arrival, so
-//! that works on Redis. Here, a message without receivers waits for every worker that is behind.
+//! Input is first visible in the worker's poll, then in its buffer of events, and then through a
+//! flag. Each stage is set before the previous one is cleared, and readers check them in that
+//! order. `net::event_loop::publish_fence` is the only user.
 
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use smallvec::SmallVec;
-use tsubame_base::protocol::Args;
-use tsubame_base::sys::os::have_events;
+use tsubame_base::sys::os::ReadinessProbe;
 
-use super::command::Command;
-use super::{Client, Server};
-use crate::session::Message;
-
-/// A worker is behind if its current loop iteration has taken this long.
-const BEHIND_US: u64 = 500;
-
-/// A client's wait for other workers. It covers all requests that the client had sent by then.
-#[derive(Debug, Default)]
-pub(super) struct PublishFence {
-    received_bytes: u64,
-    /// Each awaited worker keeps a strong reference for one whole loop iteration.
-    pending: Weak<RetryOnDrop>,
+/// The input state of one worker.
+#[repr(align(128))]
+pub struct WorkerInput {
+    /// The worker's poll. It is readable while it has events.
+    pub selector: mio::Registry,
+    /// Set when the worker starts.
+    pub probe: OnceLock<ReadinessProbe>,
+    /// Number of connections that other workers are passing to this one.
+    pub incoming: AtomicUsize,
+    /// Connections have input that is not parsed, or that includes a subscription.
+    has_input: AtomicBool,
+    /// Number of *scans*: waits of the worker that have returned events.
+    scans: AtomicU64,
 }
 
-struct RetryOnDrop {
-    server: Arc<Server>,
-    worker: usize,
-}
-
-impl Drop for RetryOnDrop {
-    fn drop(&mut self) {
-        self.server.post(self.worker, Message::Retry);
-    }
-}
-
-impl Server {
-    /// Returns `true` if the command publishes a message that has no receivers.
-    pub fn is_unheard(&self, command: &Command, args: &Args<'_>) -> bool {
-        let is_sharded = !command.spec.keys.is_empty();
-        command.spec.publishes() && self.messaging.pubsub.receivers(is_sharded, args.at(1)) == 0
+impl WorkerInput {
+    pub fn new(selector: mio::Registry) -> Self {
+        let (probe, incoming, has_input, scans) = Default::default();
+        Self { selector, probe, incoming, has_input, scans }
     }
 
-    /// Returns `true` if the client has to wait for workers that are behind. Its worker then
-    /// receives [`Message::Retry`].
-    pub fn awaits_other_workers(self: &Arc<Self>, client: &mut Client) -> bool {
-        let (fence, worker) = (&mut client.publish_fence, usize::from(client.conn.worker));
-        let received_bytes = client.info.net_in.load(Ordering::Relaxed);
-        if fence.pending.strong_count() == 0 && fence.received_bytes != received_bytes {
-            fence.received_bytes = received_bytes;
-            let mut pending = None;
-            for other in self.delayed_workers(worker) {
-                let new = || Arc::new(RetryOnDrop { server: self.clone(), worker });
-                let pending = pending.get_or_insert_with(new);
-                fence.pending = Arc::downgrade(pending);
-                self.post(other, Message::Fence(pending.clone()));
-            }
-            return pending.is_some();
-        }
-        fence.pending.strong_count() > 0
+    /// Only the worker itself may call this.
+    #[inline]
+    pub fn set_has_input(&self, has_input: bool) {
+        self.has_input.store(has_input, Ordering::Release);
     }
 
-    /// Returns the workers other than `me` that are in a long iteration, or have been woken by
-    /// input and are not running yet.
-    fn delayed_workers(&self, me: usize) -> SmallVec<[usize; 4]> {
-        if self.worker_count() == 1 {
-            return SmallVec::new();
-        }
-        let has_input = have_events(&self.workers.selectors);
-        let is_behind = |other: &usize| match self.workers.stats[*other].busy_since.get() {
-            0 => has_input[*other],
-            since => self.clock.delta_as_nanos(since, self.clock.raw()) >= BEHIND_US * 1000,
-        };
-        (0..self.worker_count()).filter(|other| *other != me).filter(is_behind).collect()
+    /// Counts a scan. The worker calls this before it clears the events.
+    #[inline]
+    pub fn record_scan(&self) {
+        self.scans.store(self.scans() + 1, Ordering::Release);
+    }
+
+    #[inline]
+    pub fn scans(&self) -> u64 {
+        self.scans.load(Ordering::Acquire)
+    }
+
+    /// Returns `None` if the worker has no unexamined input. Otherwise returns a number of scans
+    /// that covers it, which may be too high. `has_events` is the state of the selector, which the
+    /// caller has checked before.
+    pub fn scans_needed(&self, has_events: bool) -> Option<u64> {
+        let is_scanning = self.probe.get().is_some_and(ReadinessProbe::has_events);
+        let is_behind = has_events
+            || is_scanning
+            || self.incoming.load(Ordering::SeqCst) > 0
+            || self.has_input.load(Ordering::SeqCst);
+        is_behind.then(|| self.scans() + u64::from(is_scanning) + u64::from(has_events))
     }
 }

@@ -4,8 +4,9 @@ use std::any::Any;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
 use tsubame_acl::{Account, Credential};
-use tsubame_base::protocol::RespVersion;
+use tsubame_base::protocol::{Reply, RespVersion};
 use tsubame_base::shard::{BlockHandle, Mailbox};
 
 /// The mailbox of a worker.
@@ -20,53 +21,89 @@ pub struct ConnId {
 
 /// The client state that determines how push messages are encoded for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PushMode {
-    pub version: RespVersion,
-    /// The client has Pub/Sub subscriptions.
-    pub is_subscribed: bool,
+pub enum PushMode {
+    Resp2,
+    /// RESP2, and the client has Pub/Sub subscriptions.
+    Resp2Subscribed,
+    Resp3,
 }
 
-/// An out-of-band message for clients, encoded in both protocol versions.
+/// The IDs of the clients on one worker that get a push message, in ascending order.
+pub type Recipients = SmallVec<[u64; 2]>;
+
+/// An out-of-band message for clients. Its clones share the encoded bytes.
 #[derive(Debug, Clone)]
 pub struct PushMessage {
-    resp2: Arc<[u8]>,
-    resp3: Arc<[u8]>,
-    /// In RESP2, only a subscribed client can tell this message from a reply, so other RESP2
-    /// clients do not get it.
-    is_channel_message: bool,
+    bytes: Arc<[u8]>,
+    form: PushForm,
+}
+
+/// How a push message differs between the protocol versions.
+#[derive(Debug, Clone)]
+enum PushForm {
+    Verbatim,
+    /// In RESP2, an array replaces the push type.
+    Array,
+    Resp3Only,
+    /// In RESP2, only a subscribed client can tell these bytes from a reply.
+    Subscribed(Arc<[u8]>),
 }
 
 impl PushMessage {
-    /// Creates a message that every recipient gets, in its protocol version.
-    pub fn new(resp2: Arc<[u8]>, resp3: Arc<[u8]>) -> Self {
-        Self { resp2, resp3, is_channel_message: false }
+    /// Creates a message that every recipient gets as it is.
+    pub fn verbatim(bytes: Arc<[u8]>) -> Self {
+        Self { bytes, form: PushForm::Verbatim }
     }
 
-    /// Creates a message whose RESP2 form is a channel message, and so is sent only to subscribed
-    /// clients.
-    pub fn channel_message(resp2: Arc<[u8]>, resp3: Arc<[u8]>) -> Self {
-        Self { resp2, resp3, is_channel_message: true }
+    /// Creates a message that consists of bulk strings, and that every recipient gets.
+    pub fn of_strings(strings: &[&[u8]]) -> Self {
+        let bytes = encode(RespVersion::Resp3, |reply| {
+            reply.push(strings.len());
+            strings.iter().for_each(|string| reply.bulk(string));
+        });
+        Self { bytes, form: PushForm::Array }
     }
 
     /// Creates a message that RESP2 clients do not get.
-    pub fn resp3_only(resp3: Arc<[u8]>) -> Self {
-        Self::new(Arc::default(), resp3)
+    pub fn resp3_only(write: impl FnOnce(&mut Reply<'_>)) -> Self {
+        Self { bytes: encode(RespVersion::Resp3, write), form: PushForm::Resp3Only }
     }
 
-    /// Returns the bytes to send to a client, which may be empty.
-    pub fn encoded_for(&self, mode: PushMode) -> &[u8] {
-        match mode.version {
-            RespVersion::Resp3 => &self.resp3,
-            RespVersion::Resp2 if self.is_channel_message && !mode.is_subscribed => &[],
-            RespVersion::Resp2 => &self.resp2,
+    /// Adds a form for the RESP2 clients that have subscriptions.
+    pub fn with_resp2_message(self, write: impl FnOnce(&mut Reply<'_>)) -> Self {
+        Self { form: PushForm::Subscribed(encode(RespVersion::Resp2, write)), ..self }
+    }
+
+    /// Appends the bytes that a client gets, which may be none.
+    pub fn write_to(&self, mode: PushMode, out: &mut Vec<u8>) {
+        match (&self.form, mode) {
+            (PushForm::Verbatim, _) | (_, PushMode::Resp3) => out.extend_from_slice(&self.bytes),
+            (PushForm::Array, _) => {
+                out.push(b'*');
+                out.extend_from_slice(&self.bytes[1..]);
+            }
+            (PushForm::Subscribed(bytes), PushMode::Resp2Subscribed) => {
+                out.extend_from_slice(bytes);
+            }
+            (PushForm::Subscribed(_) | PushForm::Resp3Only, _) => {}
         }
     }
 
     /// Returns the size that counts towards a recipient's output limit while the message is
-    /// pending, regardless of its protocol.
+    /// pending. It is that of the longer form.
     pub fn accounted_bytes(&self) -> usize {
-        self.resp2.len().max(self.resp3.len())
+        match &self.form {
+            PushForm::Subscribed(bytes) => bytes.len().max(self.bytes.len()),
+            _ => self.bytes.len(),
+        }
     }
+}
+
+fn encode(version: RespVersion, write: impl FnOnce(&mut Reply<'_>)) -> Arc<[u8]> {
+    // Most messages fit, and so need no reallocation.
+    let mut out = Vec::with_capacity(512);
+    write(&mut Reply::new(&mut out, version));
+    out.into()
 }
 
 /// A client that has authenticated on the admin port, and whose commands are relayed through an
@@ -102,8 +139,8 @@ pub enum Message {
     ServeResult { conn: ConnId, handle: Arc<BlockHandle>, served: Option<(Vec<u8>, u64)> },
     /// `CLIENT UNBLOCK`: end the wait as if it had timed out, or with an error.
     Unblock { conn: ConnId, error: bool },
-    /// A push message for connections of this worker, sorted by client ID.
-    Push { to: Vec<ConnId>, push: PushMessage },
+    /// A push message for connections of this worker.
+    Push { to: Recipients, push: PushMessage },
     /// Close the connection. With `after_reply`, send its queued output first.
     Kill { conn: ConnId, after_reply: bool },
     /// The durable or replicated log offset has advanced since the worker requested a notification.
@@ -112,8 +149,11 @@ pub enum Message {
     Task(Box<dyn Any + Send>),
     /// A `dispatch::LongTask`, which needs a fiber.
     LongTask(Box<dyn Any + Send>),
-    /// Drop this after serving the connections that have input now. See `server::publish_fence`.
-    Fence(Arc<dyn Any + Send + Sync>),
+    /// Drop `guard` after executing the subscriptions that have arrived by now. They are among the
+    /// first `scans` batches of events. See `net::event_loop::publish_fence`.
+    Fence { scans: u64, guard: Arc<dyn Any + Send + Sync> },
+    /// All guards of one of this worker's fences have been dropped.
+    FencePassed,
     /// The slot of a shard channel has moved to another node. Unsubscribe the client and notify it.
     ShardChannelRemoved { conn: ConnId, channel: Arc<[u8]> },
     /// The server has become a replica. Unblock the clients whose commands it can no longer serve.

@@ -11,5 +11,7 @@ mod registry;
 
 pub use admin_memory::{ADMIN_REPLY_BYTES_MAX, Relay};
 pub use info::{ClientFlags, ClientInfo, ClientNames, REPLY_BUFFER_BYTES_MAX, Trace};
-pub use message::{ConnId, Message, PushMessage, PushMode, RelayedClient, WorkerMailbox};
+pub use message::{
+    ConnId, Message, PushMessage, PushMode, Recipients, RelayedClient, WorkerMailbox,
+};
 pub use registry::ClientRegistry;

@@ -10,7 +10,16 @@ const STARS_MAX: usize = 1000;
 
 /// Returns `true` if `pattern` matches all of `text`. As in Valkey, an empty text matches only the
 /// empty pattern, not `*`.
+#[inline]
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
+    // Most of many patterns differ from the text before their first special character.
+    for (expected, actual) in pattern.iter().zip(text) {
+        match expected {
+            b'*' | b'?' | b'[' | b'\\' => break,
+            _ if expected != actual => return false,
+            _ => {}
+        }
+    }
     Matcher::<false> { pattern }.run(text)
 }
 

@@ -41,7 +41,7 @@ pub use special::{
     SlotStatsEnabled,
 };
 pub use table::Config;
-pub use words::{quote, split_args};
+pub use words::{quote, quote_into, split_args};
 
 /// The Valkey version that the server is compatible with, used in `valkey_version` and error
 /// messages.

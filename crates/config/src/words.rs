@@ -92,7 +92,14 @@ fn is_space(byte: u8) -> bool {
 
 /// Returns the value in double quotes, escaping everything that is not printable ASCII.
 pub fn quote(value: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(value.len() + 2);
+    let mut out = Vec::new();
+    quote_into(value, &mut out);
+    out
+}
+
+/// Like [`quote`], but appends to `out`.
+pub fn quote_into(value: &[u8], out: &mut Vec<u8>) {
+    out.reserve(value.len() + 2);
     out.push(b'"');
     for &byte in value {
         match byte {
@@ -103,11 +110,13 @@ pub fn quote(value: &[u8]) -> Vec<u8> {
             7 => out.extend(b"\\a"),
             8 => out.extend(b"\\b"),
             b' '..=b'~' => out.push(byte),
-            _ => out.extend(format!("\\x{byte:02x}").bytes()),
+            _ => {
+                let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
+                out.extend([b'\\', b'x', digit(byte >> 4), digit(byte & 15)]);
+            }
         }
     }
     out.push(b'"');
-    out
 }
 
 #[cfg(test)]

@@ -1,17 +1,20 @@
 //! One type for TCP, Unix and TLS sockets, and one for their listeners.
 
 use std::collections::VecDeque;
-use std::io::{self, Write};
+use std::io::{self, IoSlice, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use mio::event::Source;
 use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use mio::{Interest, Registry, Token};
 use rustix::buffer::Buffer;
-use rustix::net::RecvFlags;
+use rustix::net::{RecvFlags, SendAncillaryBuffer};
 use tsubame_base::sys::os;
 
 use crate::tls::{Session, Tls, Transport};
+
+/// Maximum plaintext size of a TLS record. Smaller buffers are joined before they are encrypted.
+const TLS_RECORD_BYTES: usize = 16 * 1024;
 
 /// A connected socket.
 #[derive(Debug)]
@@ -166,6 +169,25 @@ impl Write for Socket {
             Self::Tls(socket) => socket.session.send(&socket.tcp, buf),
             Self::Synthetic(_) => Ok(buf.len()),
             _ => Ok(rustix::net::send(self.as_fd(), buf, os::NO_SIGPIPE)?),
+        }
+    }
+
+    fn write_vectored(&mut self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
+        match (&*self, bufs) {
+            (_, [only]) => self.write(only),
+            (Self::Tcp(_) | Self::Unix(_), _) => {
+                let control = &mut SendAncillaryBuffer::default();
+                Ok(rustix::net::sendmsg(self.as_fd(), bufs, control, os::NO_SIGPIPE)?)
+            }
+            (_, [first, ..]) if first.len() >= TLS_RECORD_BYTES => self.write(first),
+            _ => {
+                let mut record = Vec::with_capacity(TLS_RECORD_BYTES);
+                for buf in bufs {
+                    record
+                        .extend_from_slice(&buf[..buf.len().min(TLS_RECORD_BYTES - record.len())]);
+                }
+                self.write(&record)
+            }
         }
     }
 

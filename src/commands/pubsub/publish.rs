@@ -10,6 +10,7 @@ use crate::commands::{
     KeySpec, Run,
 };
 use crate::pubsub::ChannelKind;
+use crate::session::ClientFlags;
 
 static PUBLISH: CommandSpec = CommandSpec {
     name: "publish",
@@ -166,6 +167,9 @@ fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> Comman
     } else {
         // Inside a transaction or script, the message is delivered when that commits. A client
         // may subscribe until then.
+        if cx.client.flags.intersects(ClientFlags::PROXY) {
+            server.messaging.pubsub.record_script_publish();
+        }
         let receivers = server.messaging.pubsub.receivers(is_sharded, channel);
         let (channel, payload) = (channel.into(), payload.into());
         cx.ks.effects.events.push(Event::Message { is_sharded, channel, payload });

@@ -98,16 +98,8 @@ pub(super) fn admit(call: &mut Call<'_>) -> Result<Option<u16>, CommandError> {
         check_delays(call, restrictions)?;
     }
     let server = &call.executor.server;
-    let must_wait = match server.cluster.as_ref() {
-        _ if call.is_queued() => false,
-        Some(cluster) if call.command.spec.publishes() && cluster.has_backpressure() => true,
-        _ if server.is_cluster || !server.messaging.pubsub.was_used() => false,
-        _ => {
-            call.commands().any(|(_, command, args)| server.is_unheard(command, &args))
-                && server.awaits_other_workers(call.client)
-        }
-    };
-    if must_wait {
+    let has_backpressure = || server.cluster.as_ref().is_some_and(|it| it.has_backpressure());
+    if call.command.spec.publishes() && !call.is_queued() && has_backpressure() {
         return Err(WaitReason::Backpressure.into());
     }
     Ok(slot)

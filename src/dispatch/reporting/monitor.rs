@@ -1,5 +1,7 @@
 //! `MONITOR`: sends every command to all monitoring clients, in execution order.
 
+use std::io::Write;
+
 use tsubame_base::protocol::Args;
 use tsubame_base::sys::unix_us;
 use tsubame_storage::keyspace::Event;
@@ -34,19 +36,22 @@ fn send(executor: &mut Executor, client: &Client, command: Option<&Command>, arg
     let now = unix_us();
     let is_script = client.flags.intersects(ClientFlags::PROXY)
         && !client.flags.intersects(ClientFlags::REPLAY);
-    let source = if is_script {
-        "lua".to_owned()
+    let mut line = Vec::with_capacity(256);
+    let (seconds, micros) = (now / 1_000_000, now % 1_000_000);
+    // Writing to a vector cannot fail.
+    _ = write!(line, "+{seconds}.{micros:06} [{} ", client.db);
+    if is_script {
+        line.extend(b"lua");
     } else if client.flags.intersects(ClientFlags::UNIX_SOCKET) {
-        format!("unix:{}", executor.server.config.unixsocket.string())
+        _ = write!(line, "unix:{}", executor.server.config.unixsocket.string());
     } else {
-        client.info.addr.clone()
-    };
-    let header = format!("+{}.{:06} [{} {source}]", now / 1_000_000, now % 1_000_000, client.db);
-    let mut line = header.into_bytes();
+        line.extend(client.info.addr.as_bytes());
+    }
+    line.push(b']');
     for (index, arg) in args.iter().enumerate() {
         let is_redacted = command.is_some_and(|command| command.is_secret(args, index));
         line.push(b' ');
-        line.extend(tsubame_config::quote(if is_redacted { b"(redacted)" } else { arg }));
+        tsubame_config::quote_into(if is_redacted { b"(redacted)" } else { arg }, &mut line);
     }
     line.extend(b"\r\n");
     executor.effects.events.push(Event::Monitor(line.into()));

@@ -98,7 +98,7 @@ impl EventLoop {
         if worker == self.executor.worker_id {
             self.register_conn(socket, None);
         } else {
-            server.post(worker, Message::Accepted(socket));
+            self.hand_over(worker, Message::Accepted(socket));
         }
     }
 

@@ -89,7 +89,7 @@ impl EventLoop {
         check.exclude(&self.spare_capacity, |check| {
             check.visit(&mut self.ready);
             check.visit(&mut self.sending);
-            check.visit(&mut self.push_recipients);
+            check.visit(&mut self.waiting_with_input);
             check.visit(&mut self.handshakes);
             check.visit(&mut self.parked);
             check.visit(&mut self.paused);
@@ -101,6 +101,7 @@ impl EventLoop {
             check.visit(&mut self.to_close);
             check.visit(&mut self.received);
             check.visit(&mut self.outcomes);
+            self.pushes.check_capacity(check);
             self.rebalancer.check_capacity(check);
         });
         self.round.check_capacity(&mut check);

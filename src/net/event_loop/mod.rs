@@ -3,9 +3,11 @@
 //! Each iteration reads the ready connections, runs their requests in rounds and sends the replies.
 //! Between rounds it handles:
 //!
-//! - messages from other threads,
+//! - messages from other threads, including push messages for clients ([`pushes`]),
+//! - the order of subscriptions and published messages ([`publish_fence`]),
 //! - new connections ([`accept`], [`over_limit`]) and TLS handshakes ([`handshake`]),
-//! - blocked clients ([`blocked`]) and clients that wait for a log offset ([`log_waiters`]),
+//! - blocked clients ([`blocked`], [`read_ahead`]) and clients that wait for a log offset
+//!   ([`log_waiters`]),
 //! - reads from tiered storage ([`cold_reads`]),
 //! - periodic maintenance ([`cron`]) and background tasks ([`background`]),
 //! - the migration of connections to other workers ([`rebalance`]),
@@ -19,6 +21,9 @@ mod cron;
 mod handshake;
 mod log_waiters;
 mod over_limit;
+mod publish_fence;
+mod pushes;
+mod read_ahead;
 mod rebalance;
 mod scheduler;
 
@@ -31,24 +36,25 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mio::{Poll, Token};
-use tsubame_base::protocol::Reply;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_base::sys::os::{self, Readiness};
-use tsubame_config::ClientClass;
 use tsubame_storage::keyspace::WatchFlag;
 use tsubame_transport::socket::Listener;
 
 use self::background::BackgroundTasks;
 use self::cold_reads::{ColdReader, READS};
+use self::publish_fence::Fences;
+use self::pushes::Pushes;
 use self::rebalance::Rebalancer;
 use self::scheduler::Scheduler;
 use super::conn::ConnState;
 use super::conns::ConnTable;
 use super::round::{ConnOutcome, Round};
 use crate::dispatch::{Executor, Task};
+use crate::pubsub::{defer_wakeups, wake_deferred};
 use crate::server::command::WaitReason;
 use crate::server::{BlockedState, Server, WatchedKey};
-use crate::session::{ClientFlags, ConnId, Message, PushMessage};
+use crate::session::{ClientFlags, ConnId, Message};
 
 const WAKE: Token = Token(usize::MAX);
 /// The token of the first listener. Lower tokens belong to connections.
@@ -59,9 +65,6 @@ const FIRST_LISTENER_TOKEN: usize = usize::MAX / 2;
 const READ_BYTES: usize = 32 * 1024;
 /// Maximum number of connections in a round.
 const CONNS_PER_ROUND_MAX: usize = 128;
-const EVENTS_MAX: usize = 512;
-/// Maximum number of connections with unsent push messages while the mailbox is being drained.
-const PUSH_RECIPIENTS_MAX: usize = 256;
 
 /// How soon a background task, or eviction, is retried after it made no progress.
 const TASK_RETRY_MS: u64 = 1;
@@ -82,6 +85,8 @@ pub struct EventLoop {
     parked: Vec<usize>,
     /// Connections whose command is delayed by a pause.
     paused: Vec<usize>,
+    /// Blocked and paused connections whose sockets may have input.
+    waiting_with_input: Vec<usize>,
     /// Connections that wait for the log to reach an offset.
     log_waiters: Vec<usize>,
     /// The number of log waiters last reported to other threads.
@@ -99,10 +104,8 @@ pub struct EventLoop {
     /// `None` unless tiered storage is enabled.
     cold_reader: Option<Box<ColdReader>>,
     inbox: Vec<Message>,
-    /// Dropped after the rounds of the next iteration. See [`Message::Fence`].
-    fences: Vec<Message>,
-    /// Connections with unsent push messages.
-    push_recipients: Vec<usize>,
+    fences: Fences,
+    pushes: Pushes,
     listeners: Vec<Arc<Listener>>,
     /// Listeners that may have more connections to accept.
     pending_listeners: Vec<usize>,
@@ -155,6 +158,7 @@ impl EventLoop {
             candidates: over_limit::Candidates::default(),
             parked: Vec::new(),
             paused: Vec::new(),
+            waiting_with_input: Vec::new(),
             log_waiters: Vec::new(),
             reported_log_waiters: 0,
             timers: BinaryHeap::new(),
@@ -165,8 +169,8 @@ impl EventLoop {
             round: Round::with_buffers(),
             cold_reader,
             inbox: Vec::new(),
-            fences: Vec::new(),
-            push_recipients: Vec::new(),
+            fences: Fences::default(),
+            pushes: Pushes::default(),
             listeners: Vec::new(),
             pending_listeners: Vec::new(),
             failed_listeners: Vec::new(),
@@ -205,14 +209,17 @@ impl EventLoop {
     }
 
     fn serve(&mut self) -> io::Result<()> {
-        let mut readiness = Readiness::with_capacity(EVENTS_MAX);
+        let mut readiness = Readiness::default();
+        self.input().probe.get_or_init(|| readiness.probe());
         let mut elapsed = Duration::ZERO;
         self.executor.stats.thread.set(os::thread_id().into());
         while !self.is_stopping {
             self.executor.publish_memory();
-            let fences = std::mem::take(&mut self.fences);
+            self.publish_input_state();
             let idle = self.ready.is_empty()
-                && fences.is_empty()
+                && !self.fences.is_awaited()
+                && self.pushes.is_empty()
+                && self.waiting_with_input.is_empty()
                 && self.pending_listeners.is_empty()
                 && self.sending.is_empty()
                 && self.handshakes.is_empty()
@@ -233,19 +240,14 @@ impl EventLoop {
             let (start, commands) =
                 (self.executor.ticks(), self.executor.stats.commands_processed.get());
             self.executor.stats.busy_since.set(start);
-            self.handle_input(&readiness, start);
+            self.handle_input(&mut readiness, start);
             self.start_long_tasks();
             self.wake_fiber_waiters();
-            // Serve only the connections that are ready now. Those with more input are requeued and
-            // continue in the next iteration.
-            let mut conns_left = self.ready.len();
-            let is_idle = conns_left == 0;
-            while conns_left > 0 && !self.ready.is_empty() {
-                conns_left -= self.read_ready_conns(conns_left);
-                self.run_round();
-                self.poll_reads();
+            let is_idle = self.ready.is_empty();
+            self.run_rounds(start);
+            if !self.pushes.is_empty() {
+                self.send_pushes(start);
             }
-            drop(fences);
             let now = self.executor.ticks();
             self.rebalancer.round_ticks += now.saturating_sub(start);
             self.rebalance(now);
@@ -264,12 +266,35 @@ impl EventLoop {
         Ok(())
     }
 
+    /// Serves the connections that are ready now. Those with more input are requeued and continue
+    /// in the next iteration. This one started at the tick `start`.
+    #[inline]
+    fn run_rounds(&mut self, start: u64) {
+        let (mut conns_left, mut is_input_finished) = (self.ready.len(), false);
+        let mut has_pushed = false;
+        while conns_left > 0 && !self.ready.is_empty() {
+            conns_left -= self.read_ready_conns(conns_left);
+            is_input_finished = self.fence_round(start, conns_left == 0);
+            defer_wakeups();
+            self.run_round();
+            has_pushed |= wake_deferred(&self.executor.server.workers.mailboxes);
+            self.poll_reads();
+        }
+        if !is_input_finished {
+            self.finish_input();
+        }
+        if has_pushed {
+            // Send this worker's own messages together with those of the others.
+            self.drain_mailbox();
+        }
+    }
+
     /// Waits for events. Before it actually sleeps, it publishes the worker's writes to log
     /// readers.
     fn wait(&mut self, readiness: &mut Readiness, timeout: Duration) -> io::Result<()> {
         if self.executor.has_unpublished_writes() && !timeout.is_zero() {
             readiness.wait(&mut self.poll, Duration::ZERO)?;
-            if readiness.iter().next().is_some() {
+            if readiness.count() > 0 {
                 return Ok(());
             }
             self.executor.publish_writes();
@@ -279,12 +304,16 @@ impl EventLoop {
 
     /// Handles new connections, socket events, pending output and messages. `now` is the current
     /// tick.
-    fn handle_input(&mut self, readiness: &Readiness, now: u64) {
+    fn handle_input(&mut self, readiness: &mut Readiness, now: u64) {
         self.executor.refresh_clock(now);
         for listener in std::mem::take(&mut self.pending_listeners) {
             self.accept(listener);
         }
         self.handle_events(readiness);
+        self.finish_scan(readiness);
+        if !self.waiting_with_input.is_empty() {
+            self.read_from_waiting_conns();
+        }
         self.poll_reads();
         if !self.handshakes.is_empty() {
             self.run_handshakes();
@@ -363,11 +392,8 @@ impl EventLoop {
                 conn.read_closed |= ready.read_closed;
                 match conn.state {
                     ConnState::Idle => self.enqueue(token),
-                    // The peer has disconnected, so cancel its blocked or paused command.
-                    ConnState::Waiting(WaitReason::Blocked | WaitReason::Pause)
-                        if ready.read_closed =>
-                    {
-                        self.close(token)
+                    ConnState::Waiting(WaitReason::Blocked | WaitReason::Pause) => {
+                        self.check_waiting_conn(token)
                     }
                     _ => {}
                 }
@@ -400,15 +426,24 @@ impl EventLoop {
             self.handle_message(message);
         }
         self.inbox = inbox;
-        self.flush_pushes();
+        self.end_push_run();
     }
 
     fn handle_message(&mut self, message: Message) {
         let Some(message) = self.scheduler.defer_message(message) else { return };
+        if !matches!(message, Message::Push { .. } | Message::Fence { .. } | Message::FencePassed) {
+            self.end_push_run();
+        }
         match message {
-            Message::Accepted(socket) => self.register_conn(socket, None),
+            Message::Accepted(socket) => {
+                self.finish_handover();
+                self.register_conn(socket, None);
+            }
             Message::Relayed(socket, relayed) => self.register_conn(socket, Some(*relayed)),
-            Message::Migrated(conn) => self.adopt(conn.downcast().expect("a connection")),
+            Message::Migrated(conn) => {
+                self.finish_handover();
+                self.adopt(conn.downcast().expect("a connection"));
+            }
             Message::Retry => self.retry_all(),
             Message::Wake(conn) => {
                 self.find(conn)
@@ -422,9 +457,7 @@ impl EventLoop {
                 self.handle_serve_result(conn, &handle, served);
             }
             Message::Unblock { conn, error } => self.handle_client_unblock(conn, error),
-            Message::Push { to, push } => {
-                to.into_iter().for_each(|conn| self.deliver_push(conn, &push));
-            }
+            Message::Push { to, push } => self.add_push(to, push),
             Message::Kill { conn, after_reply } => {
                 let Some(token) = self.find(conn) else { return };
                 if after_reply && self.conns[token].pending_bytes() > 0 {
@@ -446,7 +479,8 @@ impl EventLoop {
             Message::ShardChannelRemoved { conn, channel } => {
                 self.force_sunsubscribe(conn, &channel)
             }
-            Message::Fence(_) => self.fences.push(message),
+            Message::Fence { scans, guard } => self.fences.hold(scans, guard),
+            Message::FencePassed => self.resume_publishers(),
             Message::Demoted => self.unblock_after_demotion(),
             Message::Rebind => {
                 if let Err(error) = self.listen() {
@@ -489,84 +523,6 @@ impl EventLoop {
         conn.client.set_flag(ClientFlags::POSTPONED, false);
         self.enqueue(token);
         true
-    }
-
-    /// Queues a push message for a connection. It is sent after the mailbox has been drained.
-    fn deliver_push(&mut self, conn: ConnId, push: &PushMessage) {
-        let Some(token) = self.find(conn) else { return };
-        let conn = &mut self.conns[token];
-        if conn.client.info.is_over_push_limit() {
-            conn.report_over_limit(&self.executor);
-            return self.close(token);
-        }
-        // Nothing may follow the client's final reply.
-        if conn.client.flags.intersects(ClientFlags::CLOSE_AFTER_REPLY) {
-            return conn.client.info.release_push(push.accounted_bytes());
-        }
-        if !self.hold_for_all_writes(token) {
-            return self.close(token);
-        }
-        let conn = &mut self.conns[token];
-        let bytes = push.encoded_for(conn.client.push_mode());
-        self.executor.stats.net_output_bytes.add(bytes.len() as u64);
-        // Count the bytes as output before subtracting them from the pending pushes, so that a
-        // concurrent publisher never underestimates the total.
-        let queued = if bytes.is_empty() { Ok(()) } else { conn.queue_push(bytes) };
-        let info = &conn.client.info;
-        info.release_push(push.accounted_bytes());
-        if queued.is_err() {
-            return self.close(token);
-        }
-        if bytes.is_empty() {
-            return;
-        }
-        info.record_reply_bytes(bytes.len());
-        if !std::mem::replace(&mut conn.has_unsent_pushes, true) {
-            self.push_recipients.push(token);
-        }
-        if self.push_recipients.len() == PUSH_RECIPIENTS_MAX {
-            self.flush_pushes();
-        }
-    }
-
-    /// Sends the queued push messages.
-    fn flush_pushes(&mut self) {
-        let mut recipients = std::mem::take(&mut self.push_recipients);
-        for token in recipients.drain(..) {
-            let Some(conn) = self.conns.get_mut(token) else { continue };
-            conn.has_unsent_pushes = false;
-            let was_sending = conn.can_send_more;
-            let is_lost = conn.send_pending().is_err();
-            conn.update_memory_usage(&self.executor.server.clients);
-            if is_lost || conn.is_ready_to_close() || conn.is_over_limits(&self.executor) {
-                self.close(token);
-            } else if conn.can_send_more && !was_sending {
-                // The socket is still writable, so no further event would resume the output.
-                self.sending.push(token);
-            }
-        }
-        self.push_recipients = recipients;
-    }
-
-    fn force_sunsubscribe(&mut self, conn: ConnId, channel: &[u8]) {
-        let Some(token) = self.find(conn) else { return };
-        let client = &mut self.conns[token].client;
-        let info = client.info.clone();
-        let mut out = Vec::new();
-        let mut reply = Reply::new(&mut out, client.resp);
-        if crate::commands::pubsub::drop_shard_subscription(
-            &self.executor.server,
-            client,
-            channel,
-            &mut reply,
-        ) {
-            // Go through the mailbox, so that the confirmation follows the channel's pending
-            // messages.
-            let out: Arc<[u8]> = out.into();
-            let mut batch = self.executor.server.push_batch(ClientClass::Pubsub);
-            batch.add(&[info], &PushMessage::new(out.clone(), out));
-            batch.post();
-        }
     }
 
     /// Reads from up to `max` ready connections and adds their requests to the round. Returns the
@@ -671,17 +627,7 @@ impl EventLoop {
     fn add_to_round(&mut self, Received { token, bytes, is_eof }: Received) {
         let conn = &mut self.conns[token];
         let limits = conn.limits(&self.executor.server);
-        let limit = self.executor.server.config.client_query_buffer_limit.get() as usize;
-        let limit = limit.min(tsubame_base::protocol::REQUEST_BYTES_MAX);
-        // As in Valkey, the commands that MULTI has queued count towards the limit.
-        let queued = conn.client.multi.as_ref().map_or(0, |multi| multi.argument_bytes);
-        if conn.query_buffer.len() + queued > limit {
-            self.executor.stats.client_query_buffer_limit_disconnections.add(1);
-            tracing::warn!(
-                "Closing client that reached max query buffer length: id={} addr={}",
-                conn.client.id,
-                conn.client.info.addr
-            );
+        if conn.is_over_input_limit(&self.executor) {
             return self.to_close.push(token);
         }
         let pipeline_count = self.round.pipeline_count();
@@ -743,28 +689,31 @@ impl EventLoop {
             return;
         };
         conn.state = ConnState::Waiting(reason);
-        conn.has_backpressure = reason == WaitReason::Backpressure;
+        conn.has_backpressure = matches!(reason, WaitReason::Backpressure | WaitReason::Fence);
         if matches!(reason, WaitReason::Pause | WaitReason::Completion) {
             // Other clients see it as blocked.
             conn.client.set_flag(ClientFlags::POSTPONED, true);
         }
-        if !matches!(reason, WaitReason::Pause | WaitReason::Blocked) {
+        if !matches!(reason, WaitReason::Pause | WaitReason::Blocked | WaitReason::Fence) {
             self.executor.stats.parked.add(1);
         }
         match reason {
             WaitReason::Latch | WaitReason::Completion | WaitReason::Backpressure => {
                 self.parked.push(token);
             }
-            WaitReason::Lock | WaitReason::Durability => {}
+            WaitReason::Lock | WaitReason::Durability | WaitReason::Fence => {}
             WaitReason::Read => self.queue_reads(token),
             WaitReason::Fiber => self.scheduler.add_waiter(token, had_fiber_turn),
-            WaitReason::Pause => self.paused.push(token),
-            WaitReason::Blocked if conn.read_closed => self.close(token),
+            WaitReason::Pause => {
+                self.paused.push(token);
+                self.check_waiting_conn(token);
+            }
             WaitReason::Blocked => {
                 let at = conn.client.blocked.as_ref().and_then(|blocked| blocked.next_timer_ms());
                 if let Some(at) = at {
                     self.timers.push(Reverse((at, token, conn.client.id)));
                 }
+                self.check_waiting_conn(token);
             }
         }
     }

@@ -136,6 +136,8 @@ impl EventLoop {
         }
         let (info, server) = (self.conns[token].client.info.clone(), self.executor.server.clone());
         let Some(migration) = info.begin_migration() else { return true };
+        // Deregistering removes its events from the poll.
+        self.input().set_has_input(true);
         if let Err(error) = self.conns[token].socket.deregister(self.poll.registry()) {
             tracing::warn!("Failed to deregister a client connection for migration: {error}");
             return true;
@@ -145,7 +147,7 @@ impl EventLoop {
         server.workers.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
         server.workers.conn_counts[to].fetch_add(1, Ordering::Relaxed);
         self.executor.stats.migrated_connections.add(1);
-        migration.complete(to, || server.post(to, Message::Migrated(conn)));
+        migration.complete(to, || self.hand_over(to, Message::Migrated(conn)));
         true
     }
 }

@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 use tsubame_base::shard::EXECUTORS_PER_WORKER;
 use tsubame_base::sys::CapacityCheck;
 use tsubame_base::sys::os::Ready;
@@ -149,10 +149,10 @@ impl SuspendedConn {
         match &mut message {
             Message::Push { to, push } => {
                 let recipient_count = to.len();
-                to.retain(|conn| *conn != self.conn);
+                to.retain(|id| *id != self.conn.client);
                 if to.len() < recipient_count {
                     let push = push.clone();
-                    self.deferred.push(Message::Push { to: vec![self.conn], push });
+                    self.deferred.push(Message::Push { to: smallvec![self.conn.client], push });
                 }
             }
             Message::ServeResult { conn, .. }
@@ -370,7 +370,8 @@ impl EventLoop {
         }
         self.scheduler.spare_rounds.push(std::mem::replace(&mut self.round, suspended.round));
         let conn = &mut request.conn;
-        conn.has_fiber_turn = false;
+        // It may have missed its turn to send push messages. They are sent below.
+        (conn.has_fiber_turn, conn.has_unsent_pushes) = (false, false);
         // An interval may have ended while the connection was out of the table.
         conn.usage.take();
         if let Some(missed) = suspended.missed_events {

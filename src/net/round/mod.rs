@@ -21,7 +21,7 @@ use self::transaction::ScriptBuffers;
 pub(super) use self::transaction::TransactionRequest;
 use crate::dispatch::{Executor, FastCommand, process};
 use crate::net::conns::ConnTable;
-use crate::server::command::{Command, WaitReason};
+use crate::server::command::{Command, Flags, WaitReason};
 use crate::session::ClientFlags;
 
 /// Number of pointer levels prefetched from an entry towards the bytes of its value. Each level is
@@ -55,6 +55,8 @@ struct Request {
     slot: Option<u16>,
     /// It is so large that its value should take over the buffer instead of copying it.
     is_large: bool,
+    /// It must wait for a publish fence. It then has no command and no slot.
+    is_fenced: bool,
 }
 
 impl Request {
@@ -92,6 +94,8 @@ pub(super) struct Round {
     spans: Vec<Span>,
     requests: Vec<Request>,
     pipelines: Vec<Pipeline>,
+    /// The union of the flags of the requests' commands.
+    command_flags: Flags,
     window: Vec<FastCommand>,
     /// A client in the current window has tracking enabled.
     has_tracking_client: bool,
@@ -185,11 +189,12 @@ impl Round {
     /// Returns `true` if an earlier attempt has found that the request must run as a transaction.
     fn needs_fiber(&self, conns: &ConnTable, request: Request) -> bool {
         let client = &conns[self.pipelines[request.pipeline as usize].token].client;
-        client.needs_fiber() && request.spans > 0 && self.is_runnable(conns, request)
+        client.needs_fiber() && request.command.is_some() && self.is_runnable(conns, request)
     }
 
     fn clear(&mut self) {
         self.input_len = 0;
+        self.command_flags = Flags::empty();
         self.next_request = 0;
         self.prefetched_until = 0;
         self.first_unsent = 0;
@@ -242,6 +247,9 @@ impl Round {
         let request = self.requests[at];
         if !self.is_runnable(conns, request) {
             return;
+        }
+        if request.is_fenced {
+            return self.stop_pipeline(conns, request.pipeline, at, WaitReason::Fence);
         }
         let pipeline = &mut self.pipelines[request.pipeline as usize];
         pipeline.reply_start = pipeline.reply_start.min(self.out.len());

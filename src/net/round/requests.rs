@@ -4,6 +4,7 @@
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, ParseStatus, ProtocolError, RequestLimits, parse_request};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_storage::keyspace::key_slot;
@@ -12,7 +13,7 @@ use tsubame_storage::oplog::write_command;
 use super::{Pipeline, Request, Round};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
-use crate::server::command::{CommandTable, WaitReason};
+use crate::server::command::{Command, CommandTable, Flags, WaitReason};
 
 impl Round {
     /// Returns the unused part of the input buffer.
@@ -103,6 +104,7 @@ impl Round {
                         let args = Args::new(bytes, &self.spans[first_span..]);
                         let command = table.resolve(&args);
                         let key = command.and_then(|command| command.single_key(args.len()));
+                        self.command_flags |= command.map_or(Flags::empty(), |it| it.flags);
                         self.requests.push(Request {
                             pipeline,
                             first_span: first_span as u32,
@@ -111,6 +113,7 @@ impl Round {
                             command,
                             slot: key.map(|at| key_slot(args.at(at))),
                             is_large: pos - at >= LONG_BYTES,
+                            is_fenced: false,
                         });
                     }
                 }
@@ -148,6 +151,41 @@ impl Round {
             ..Pipeline::default()
         });
         pos
+    }
+
+    #[inline]
+    pub(in crate::net) fn has_pubsub_commands(&self) -> bool {
+        self.command_flags.intersects(Flags::PUBSUB)
+    }
+
+    /// Returns `true` if a request subscribes to a channel or a pattern.
+    pub(in crate::net) fn has_subscriptions(&self) -> bool {
+        let mut commands = self.requests.iter().filter_map(|request| request.command);
+        self.has_pubsub_commands() && commands.any(|command| command.spec.subscribes())
+    }
+
+    /// Finds the first request of each connection that matches `predicate`. Returns the tokens of
+    /// the connections and the indexes of the requests.
+    pub(in crate::net) fn first_requests(
+        &self,
+        conns: &ConnTable,
+        predicate: impl Fn(&Conn, &Command) -> bool,
+    ) -> SmallVec<[(usize, usize); 16]> {
+        let (mut found, mut start) = (SmallVec::new(), 0);
+        for requests in self.requests.chunk_by(|a, b| a.pipeline == b.pipeline) {
+            let token = self.pipelines[requests[0].pipeline as usize].token;
+            let conn = &conns[token];
+            let matches = |request: &Request| request.command.is_some_and(|it| predicate(conn, it));
+            found.extend(requests.iter().position(matches).map(|at| (token, start + at)));
+            start += requests.len();
+        }
+        found
+    }
+
+    /// Makes the pipeline of the request at index `at` stop there, with [`WaitReason::Fence`].
+    pub(in crate::net) fn stop_at_fence(&mut self, at: usize) {
+        let request = &mut self.requests[at];
+        *request = Request { command: None, slot: None, is_fenced: true, ..*request };
     }
 
     pub(super) fn args(&self, request: Request) -> Args<'_> {

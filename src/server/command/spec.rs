@@ -742,6 +742,11 @@ impl CommandSpec {
         self.flags.contains(Flags::PUBSUB.union(Flags::MAY_REPLICATE))
     }
 
+    /// Returns `true` if the command subscribes to channels or patterns.
+    pub fn subscribes(&self) -> bool {
+        matches!(self.channels, Channels::All | Channels::Patterns)
+    }
+
     /// Returns `true` if the command may modify data.
     pub fn is_write(&self) -> bool {
         self.flags.intersects(Flags::WRITE)

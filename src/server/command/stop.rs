@@ -41,8 +41,10 @@ pub enum WaitReason {
     Completion,
     /// The command needs values from tiered storage, which the event loop reads.
     Read,
-    /// Memory has to be freed first, a cluster bus link has to drain, or a worker has to catch up.
+    /// Memory has to be freed first, or a cluster bus link has to drain.
     Backpressure,
+    /// The command may publish a message, and other workers may have received a subscription.
+    Fence,
     /// `CLIENT PAUSE` or an internal pause applies to the command.
     Pause,
     /// The command, such as `BLPOP` or `WAIT`, has blocked the client.

@@ -237,3 +237,71 @@ fn script_push_serves_a_multi_key_waiter_atomically() {
         assert_eq!(read_reply(&mut waiter[0]), "[\"list\", \"x\"]");
     }
 }
+
+/// Returns a pipeline that appends the numbers below `count` to a list, each as 1,000 digits.
+fn long_pipeline(count: usize) -> Vec<u8> {
+    let mut requests = Vec::new();
+    (0..count).for_each(|n| encode(&mut requests, &["RPUSH", "results", &format!("{n:01000}")]));
+    requests
+}
+
+/// Regression test: the end of the connection waited behind its unread requests, and the client
+/// took a job with it.
+#[test]
+fn client_that_leaves_with_unread_requests_takes_no_element() {
+    let server = start("4", &[]);
+    let producer = &mut server.client();
+    for first in ["PING", "CLIENT PAUSE 600000 WRITE"] {
+        call(producer, first);
+        let mut worker = block_clients(&server, &["BLPOP queue 0"]).remove(0);
+        worker.send_raw(&long_pipeline(8000)).expect("the server reads the requests");
+        drop(worker);
+        wait_for_blocked(producer, "0");
+        assert_replies(
+            producer,
+            &[("CLIENT UNPAUSE", "+OK"), ("RPUSH queue job", ":1"), ("LPOP queue", "\"job\"")],
+        );
+    }
+}
+
+#[test]
+fn requests_behind_a_blocked_command_run_in_order_and_have_a_limit() {
+    let server = start("4", &["--client-query-buffer-limit", "2mb"]);
+    let producer = &mut server.client();
+    let [worker, flooder] = &mut block_clients(&server, &["BLPOP queue 0"; 2])[..] else {
+        panic!()
+    };
+    worker.send_raw(&long_pipeline(1500)).expect("the server reads the requests");
+    // The server may close the connection before everything is sent.
+    _ = flooder.send_raw(&long_pipeline(3000));
+    wait_for_blocked(producer, "1");
+    assert_eq!(info(producer, "stats", "client_query_buffer_limit_disconnections"), "1");
+    assert_replies(producer, &[("RPUSH queue job", ":1")]);
+    assert_eq!(read_reply(worker), r#"["queue", "job"]"#);
+    (1..=1500).for_each(|len| assert_eq!(read_reply(worker), format!(":{len}")));
+    let Reply::Array(results) = producer.call(&["LRANGE", "results", "0", "-1"]) else { panic!() };
+    assert!(results.into_iter().eq((0..1500).map(|n| Reply::Bulk(format!("{n:01000}").into()))));
+}
+
+/// Redis 8.8 takes over 100 bytes for each key of each client. This took over 400.
+#[test]
+fn client_that_blocks_on_many_keys_takes_little_memory() {
+    let (clients, keys) = (200, 270);
+    let server = start("2", &[]);
+    let observer = &mut server.client();
+    let queues: String = (0..keys).map(|n| format!("queue:name_{n} ")).collect();
+    let mut used_with = |count: usize| {
+        wait_for_blocked(observer, &count.to_string());
+        info(observer, "memory", "used_memory").parse::<usize>().expect("a number")
+    };
+    let block = |_| {
+        let mut client = server.client();
+        send(&mut client, &format!("BRPOP {queues}0"));
+        client
+    };
+    let _first: Vec<Client> = (0..50).map(block).collect();
+    let before = used_with(50);
+    let _others: Vec<Client> = (0..clients).map(block).collect();
+    let per_key = used_with(50 + clients).saturating_sub(before) / clients / keys;
+    assert!(per_key < 110, "{per_key} bytes for each key of each client");
+}

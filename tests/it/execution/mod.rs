@@ -5,6 +5,7 @@ mod connection_migration;
 mod fairness;
 mod isolation;
 mod offloading;
+mod pubsub_delivery;
 mod pubsub_order;
 mod safety;
 mod transactions;

@@ -325,27 +325,3 @@ fn unsubscribe_all_confirms_in_subscription_order() {
         );
     }
 }
-
-/// Regression test: Celery lost a result, because it does not wait for the reply to `SUBSCRIBE`.
-#[test]
-fn publish_does_not_overtake_a_subscribe_on_a_delayed_worker() {
-    let server = start("2", &[]);
-    call(&mut server.client(), "SUBSCRIBE other");
-    let cases: [(&str, &str, &[&str]); 2] = [
-        ("a", "PUBLISH a x\r\n", &[":1"]),
-        ("b", "MULTI\r\nPUBLISH b x\r\nEXEC\r\n", &["+OK", "+QUEUED", "[:1]"]),
-    ];
-    for (channel, publish, expected) in cases {
-        // With this many connections, both workers have some.
-        let [subscriber, publishers @ ..] = &mut [(); 8].map(|()| server.client());
-        publishers.iter_mut().for_each(|publisher| _ = call(publisher, "PING"));
-        let requests = format!("{}SUBSCRIBE {channel}\r\n", "COMMAND DOCS\r\n".repeat(10));
-        subscriber.send_raw(requests.as_bytes()).expect("the server accepts the requests");
-        // A reply of this size is sent while the later requests still have to run.
-        subscriber.read().expect("the server replies");
-        for publisher in publishers.iter_mut() {
-            publisher.send_raw(publish.as_bytes()).expect("the server accepts the requests");
-        }
-        publishers.iter_mut().for_each(|publisher| assert_pipeline(publisher, &[], expected));
-    }
-}

@@ -58,7 +58,7 @@ pub(super) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T
 }
 
 /// Sends a pipeline and reads its replies. Panics if the server hangs.
-fn exchange(client: &mut Client, commands: &[Command]) -> io::Result<Vec<Reply>> {
+pub(super) fn exchange(client: &mut Client, commands: &[Command]) -> io::Result<Vec<Reply>> {
     let mut request = Vec::new();
     commands.iter().for_each(|command| encode(&mut request, command));
     client.send_raw(&request)?;

@@ -17,6 +17,7 @@ mod full_disk;
 mod key_migration;
 mod operator;
 mod plan;
+mod pubsub;
 mod search;
 mod shared_config;
 mod sketches;

@@ -89,6 +89,8 @@ features! {
     VectorSets,
     /// A search index of small hashes.
     Search,
+    /// Messages and keyspace events for clients that do not wait for the reply to SUBSCRIBE.
+    PubSub,
     /// Strong consistency, in a cluster with replicas.
     Strong,
     /// A replication group of three nodes, with planned failovers.
@@ -231,6 +233,9 @@ impl Plan {
                 ("active-defrag-ignore-bytes", "1"),
                 ("active-defrag-threshold-lower", "0"),
             ]);
+        }
+        if self.has(PubSub) {
+            settings.push(("notify-keyspace-events", "KA"));
         }
         if self.has(CompactAll) {
             settings.push(("compact-all", "yes"));

@@ -20,6 +20,7 @@
 //! | `count` | the number of transfers |
 //! | `cache:N`, `brief:N` | untracked strings with a TTL, for eviction and expiry |
 //! | `record:N` | untracked hashes with the same fields, and strings with the same text |
+//! | `event:N` | untracked strings that cause one keyspace event; see `pubsub.rs` |
 //! | `copy` | an untracked copy of a set |
 //! | `restored` | an untracked copy of any value, made with DUMP and RESTORE |
 //! | `page:N` | untracked strings that repeat their name, for demotion |
@@ -35,7 +36,7 @@ use rand::{Rng, SeedableRng};
 
 use super::deployment::{Addresses, Command, Router, command, redirection, text};
 use super::plan::{Feature, Plan};
-use super::{search, sketches, time_series, vector_set};
+use super::{pubsub, search, sketches, time_series, vector_set};
 use crate::support::Reply;
 
 pub(super) const LISTS: usize = 8;
@@ -170,7 +171,7 @@ impl<'a> Workload<'a> {
     pub(super) fn step(&mut self) {
         let group = self.rng.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.rng.random_range(0..28) {
+        match self.rng.random_range(0..29) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -207,6 +208,15 @@ impl<'a> Workload<'a> {
             27 if has(Feature::Search) => {
                 let port = *self.ports.choose(&mut self.rng).expect("a server");
                 search::check_marker(&mut self.router, port, group);
+            }
+            28 if has(Feature::PubSub) => {
+                let key = self.plan.key(group, &format!("event:{}", new_id()));
+                _ = pubsub::join_and_publish(
+                    self.plan,
+                    self.router.owner(group),
+                    &key,
+                    &mut self.rng,
+                );
             }
             _ => {}
         }

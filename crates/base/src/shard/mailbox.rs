@@ -59,28 +59,38 @@ impl<M, W: Wake> Mailbox<M, W> {
 
     /// Posts messages to several mailboxes atomically. Any two calls deliver in the same order in
     /// all mailboxes that they share. `messages` must be sorted by mailbox index.
-    pub fn post_all(mailboxes: &[Self], messages: Vec<(usize, M)>) {
-        debug_assert!(messages.is_sorted_by_key(|(to, _)| *to));
-        let mut to: Vec<usize> = messages.iter().map(|(to, _)| *to).collect();
-        to.dedup();
-        Self::lock_and_push(mailboxes, messages.into_iter().peekable());
-        to.iter().for_each(|to| mailboxes[*to].notify());
+    ///
+    /// Wakes no owner. The caller must call [`Mailbox::wake_for_messages`] for each of the
+    /// mailboxes, which it can do once after many posts.
+    pub fn post_all(mailboxes: &[Self], messages: impl Iterator<Item = (usize, M)>) {
+        Self::lock_and_push(mailboxes, &mut messages.peekable());
     }
 
     /// Keeps each mailbox locked until all later ones have received their messages. All callers
     /// lock in ascending order, so they cannot deadlock.
-    fn lock_and_push(mailboxes: &[Self], mut messages: Peekable<impl Iterator<Item = (usize, M)>>) {
+    fn lock_and_push(
+        mailboxes: &[Self],
+        messages: &mut Peekable<impl Iterator<Item = (usize, M)>>,
+    ) {
         let Some(&(first, _)) = messages.peek() else { return };
         with_lock(&mailboxes[first].queue, |queue| {
             while let Some((_, message)) = messages.next_if(|(to, _)| *to == first) {
                 queue.push(message);
             }
+            debug_assert!(messages.peek().is_none_or(|(next, _)| *next > first));
+            // `take` clears the flag before it locks the queue.
+            mailboxes[first].has_messages.store(true, Ordering::Release);
             Self::lock_and_push(mailboxes, messages);
         });
     }
 
     fn notify(&self) {
         self.has_messages.store(true, Ordering::SeqCst);
+        self.wake_for_messages();
+    }
+
+    /// Wakes the owner if it has gone to sleep without having seen the messages of this thread.
+    pub fn wake_for_messages(&self) {
         fence(Ordering::SeqCst);
         if self.is_asleep.load(Ordering::SeqCst) && self.is_asleep.swap(false, Ordering::SeqCst) {
             self.waker.wake();
@@ -182,9 +192,11 @@ mod model {
             let mailboxes = Arc::new([mailbox(), mailbox()]);
             let sender = {
                 let mailboxes = mailboxes.clone();
-                loom::thread::spawn(move || Mailbox::post_all(&*mailboxes, vec![(0, 1), (1, 1)]))
+                loom::thread::spawn(move || {
+                    Mailbox::post_all(&*mailboxes, [(0, 1), (1, 1)].into_iter())
+                })
             };
-            Mailbox::post_all(&*mailboxes, vec![(0, 2), (1, 2)]);
+            Mailbox::post_all(&*mailboxes, [(0, 2), (1, 2)].into_iter());
             sender.join().expect("no panic");
             let got = [0, 1].map(|of| {
                 let mut got = Vec::new();

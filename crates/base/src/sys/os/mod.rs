@@ -13,6 +13,7 @@ mod tests;
 use std::os::fd::AsFd;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::retry_on_intr;
 use smallvec::SmallVec;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -20,12 +21,15 @@ pub use linux::*;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 pub use portable::*;
 
+/// Maximum number of events that one wait returns.
+pub const EVENTS_MAX: usize = 512;
+
 /// Returns for each selector whether it has events, without consuming them or waiting. After an
 /// error, none has any.
-pub fn have_events(selectors: &[mio::Registry]) -> SmallVec<[bool; 16]> {
-    let fds = selectors.iter().map(|it| PollFd::from_borrowed_fd(it.as_fd(), PollFlags::IN));
-    let mut fds: SmallVec<[_; 16]> = fds.collect();
-    _ = poll(&mut fds, Some(&Timespec::default()));
+pub fn have_events<'a>(selectors: impl Iterator<Item = &'a mio::Registry>) -> SmallVec<[bool; 64]> {
+    let fds = selectors.map(|it| PollFd::from_borrowed_fd(it.as_fd(), PollFlags::IN));
+    let mut fds: SmallVec<[_; 64]> = fds.collect();
+    _ = retry_on_intr(|| poll(&mut fds, Some(&Timespec::default())));
     fds.iter().map(|fd| !fd.revents().is_empty()).collect()
 }
 

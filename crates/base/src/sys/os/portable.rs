@@ -7,6 +7,8 @@ use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mio::unix::SourceFd;
@@ -16,7 +18,7 @@ use rustix::net::{AddressFamily, SendFlags, SocketType};
 use rustix::process::{Signal, getpid, getppid, kill_process};
 use rustix::time::ClockId;
 
-use super::Ready;
+use super::{EVENTS_MAX, Ready};
 use crate::sys::allocator;
 
 pub const MULTIPLEXING_API: &str = "mio";
@@ -30,23 +32,52 @@ pub const HAS_THREAD_CPU_TIME: bool = false;
 
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub struct Readiness(mio::Events);
+pub struct Readiness {
+    events: mio::Events,
+    has_events: Arc<AtomicBool>,
+}
+
+/// Sees the events only when the wait has returned.
+pub struct ReadinessProbe(Arc<AtomicBool>);
+
+impl ReadinessProbe {
+    pub fn has_events(&self) -> bool {
+        self.0.load(Ordering::SeqCst)
+    }
+}
+
+impl Default for Readiness {
+    fn default() -> Self {
+        Self { events: mio::Events::with_capacity(EVENTS_MAX), has_events: Arc::default() }
+    }
+}
 
 impl Readiness {
-    pub fn with_capacity(events: usize) -> Self {
-        Self(mio::Events::with_capacity(events))
+    pub fn probe(&self) -> ReadinessProbe {
+        ReadinessProbe(self.has_events.clone())
     }
 
     pub fn wait(&mut self, poll: &mut Poll, timeout: Duration) -> io::Result<()> {
-        match poll.poll(&mut self.0, Some(timeout)) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
-            result => result,
+        self.clear();
+        match poll.poll(&mut self.events, Some(timeout)) {
+            Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
+            _ => self.has_events.store(!self.events.is_empty(), Ordering::SeqCst),
         }
+        Ok(())
+    }
+
+    pub fn count(&self) -> usize {
+        self.events.iter().count()
+    }
+
+    pub fn clear(&mut self) {
+        self.events.clear();
+        self.has_events.store(false, Ordering::Release);
     }
 
     /// With kqueue, a socket has a separate event for each direction.
     pub fn iter(&self) -> impl Iterator<Item = Ready> + '_ {
-        self.0.iter().map(|event| Ready {
+        self.events.iter().map(|event| Ready {
             token: event.token(),
             readable: event.is_readable() || event.is_error() || event.is_read_closed(),
             writable: event.is_writable(),

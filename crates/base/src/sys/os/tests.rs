@@ -22,9 +22,27 @@ macro_rules! check_implementation {
             }
 
             fn next_event(poll: &mut Poll) -> Ready {
-                let mut readiness = os::Readiness::with_capacity(1);
+                let mut readiness = os::Readiness::default();
                 readiness.wait(poll, Duration::from_secs(60)).expect("a valid poll");
                 readiness.iter().next().expect("an event before the timeout")
+            }
+
+            #[test]
+            fn event_is_visible_in_the_poll_and_then_through_the_probe() {
+                let (listener, mut poll) = listen();
+                let mut readiness = os::Readiness::default();
+                let probe = readiness.probe();
+                let state = |poll: &Poll| {
+                    let is_queued = crate::sys::os::have_events([poll.registry()].into_iter())[0];
+                    (is_queued, probe.has_events())
+                };
+                assert_eq!(state(&poll), (false, false));
+                let _client = TcpStream::connect(listener.local_addr().expect("an address"));
+                assert_eq!(state(&poll), (true, false));
+                readiness.wait(&mut poll, Duration::from_secs(60)).expect("a valid poll");
+                assert_eq!((readiness.count(), state(&poll)), (1, (false, true)));
+                readiness.clear();
+                assert_eq!((readiness.count(), state(&poll)), (0, (false, false)));
             }
 
             #[test]

@@ -1,19 +1,21 @@
 //! Readiness events, listeners and socket addresses.
+#![expect(unsafe_code, reason = "other threads inspect the buffer that `epoll_pwait` fills")]
 
+use std::cell::UnsafeCell;
 use std::io;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use mio::{Poll, Registry, Token};
-use rustix::buffer::spare_capacity;
-use rustix::event::Timespec;
-use rustix::event::epoll::{self, Event, EventData, EventFlags};
-use rustix::io::Errno;
+use nix::libc;
+use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::net::{SendFlags, Shutdown};
 
-use crate::sys::os::Ready;
+use crate::sys::os::{EVENTS_MAX, Ready};
 
 /// The value of `multiplexing_api` in `INFO`.
 pub const MULTIPLEXING_API: &str = "epoll";
@@ -28,33 +30,103 @@ pub const NO_SIGPIPE: SendFlags = SendFlags::NOSIGNAL;
 ///
 /// This makes the raw system call on the descriptor of mio's `Poll`. The libc wrapper is a thread
 /// cancellation point, which adds a call on entry and on exit in a multi-threaded process.
-pub struct Readiness(Vec<Event>);
+#[derive(Default)]
+pub struct Readiness {
+    buffer: Arc<EventBuffer>,
+    len: usize,
+}
+
+/// Lets other threads see whether a [`Readiness`] holds events.
+///
+/// A thread can be preempted after the kernel has removed events from its poll, and before the
+/// system call returns. The probe therefore reads the buffer that the kernel writes to.
+pub struct ReadinessProbe(Arc<EventBuffer>);
+
+#[repr(C, align(64))]
+struct EventBuffer(UnsafeCell<[libc::epoll_event; EVENTS_MAX]>);
+
+// SAFETY: only the one `Readiness` writes to the buffer. Other threads use `first_flags`.
+unsafe impl Sync for EventBuffer {}
+
+impl Default for EventBuffer {
+    fn default() -> Self {
+        Self(UnsafeCell::new([libc::epoll_event { events: 0, u64: 0 }; EVENTS_MAX]))
+    }
+}
+
+impl EventBuffer {
+    /// Returns the flags of the first event. The kernel reports no event without flags.
+    #[inline]
+    fn first_flags(&self) -> &AtomicU32 {
+        // SAFETY: an event starts with its flags, and the buffer is aligned. All writes to them
+        // are atomic or made by the kernel.
+        unsafe { AtomicU32::from_ptr(self.0.get().cast()) }
+    }
+}
+
+impl ReadinessProbe {
+    /// Returns `true` from the moment that a wait takes events until [`Readiness::clear`].
+    pub fn has_events(&self) -> bool {
+        self.0.first_flags().load(Ordering::SeqCst) != 0
+    }
+}
 
 impl Readiness {
-    /// Creates a buffer for up to `events` events per wait.
-    pub fn with_capacity(events: usize) -> Self {
-        Self(Vec::with_capacity(events))
+    pub fn probe(&self) -> ReadinessProbe {
+        ReadinessProbe(self.buffer.clone())
     }
 
     /// Waits for an event, a signal or the timeout, which is rounded up to whole milliseconds.
     #[inline]
     pub fn wait(&mut self, poll: &mut Poll, timeout: Duration) -> io::Result<()> {
-        self.0.clear();
-        let timeout = Timespec::try_from(timeout).unwrap_or_default();
-        match epoll::wait(poll.registry(), spare_capacity(&mut self.0), Some(&timeout)) {
-            Ok(_) | Err(Errno::INTR) => Ok(()),
-            Err(error) => Err(error.into()),
+        self.clear();
+        let timeout_ms = timeout.saturating_add(Duration::from_nanos(999_999)).as_millis();
+        let timeout_ms = libc::c_int::try_from(timeout_ms).unwrap_or(libc::c_int::MAX);
+        let (fd, events) = (poll.as_raw_fd(), self.buffer.0.get());
+        let no_mask = std::ptr::null::<libc::sigset_t>();
+        // SAFETY: the buffer has room for `EVENTS_MAX` events, and no reference to them exists.
+        let count = unsafe {
+            libc::syscall(
+                libc::SYS_epoll_pwait,
+                fd,
+                events,
+                EVENTS_MAX,
+                timeout_ms,
+                no_mask,
+                0usize,
+            )
+        };
+        match usize::try_from(count).map_err(|_| io::Error::last_os_error()) {
+            Ok(count) => self.len = count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
         }
+        Ok(())
+    }
+
+    /// Returns the number of events, which is at most [`EVENTS_MAX`].
+    #[inline]
+    pub fn count(&self) -> usize {
+        self.len
+    }
+
+    /// Discards the events.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.len = 0;
+        self.buffer.first_flags().store(0, Ordering::Release);
     }
 
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = Ready> + '_ {
-        self.0.iter().map(|event| {
-            let flags = event.flags;
+        // SAFETY: writing to the buffer requires `&mut self`.
+        let events = unsafe { &*self.buffer.0.get() };
+        events[..self.len].iter().map(|event| {
+            let flags = EventFlags::from_bits_retain(event.events);
             let has = |wanted: EventFlags| flags.intersects(wanted);
             let read_closed = has(EventFlags::HUP | EventFlags::RDHUP);
             Ready {
-                token: Token(event.data.u64() as usize),
+                token: Token(event.u64 as usize),
                 readable: read_closed || has(EventFlags::IN | EventFlags::PRI | EventFlags::ERR),
                 writable: has(EventFlags::OUT),
                 read_closed,
