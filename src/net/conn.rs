@@ -47,8 +47,8 @@ pub(super) struct Conn {
     pub(super) read_closed: bool,
     /// Input that has not been executed: an incomplete request, or the requests that follow a wait.
     pub(super) query_buffer: Vec<u8>,
-    /// Input that was received while the client was blocked or paused. Reads return it in place of
-    /// the socket's, so that a round never has to parse all of it.
+    /// Input that was received during a blocking command. Reads return it in place of the
+    /// socket's, so that a round never has to parse all of it.
     read_ahead: VecDeque<u8>,
     /// The parser state for the incomplete request at the start of the query buffer.
     pub(super) resume: Option<Box<PartialRequest>>,
@@ -61,6 +61,10 @@ pub(super) struct Conn {
     pub(super) has_backpressure: bool,
     /// The number of received bytes whose requests need no further publish fence.
     pub(super) fenced_bytes: u64,
+    /// Identifies the last publish fence that it had to wait for.
+    pub(super) fence_started_at: u64,
+    /// The command at which it last stopped is a blocking one.
+    pub(super) is_in_blocking_command: bool,
     pub(super) usage: Usage,
     /// The recent peak size of buffered input.
     pub(super) query_peak: usize,
@@ -163,6 +167,8 @@ impl Conn {
             has_fiber_turn: false,
             has_backpressure: false,
             fenced_bytes: 0,
+            fence_started_at: 0,
+            is_in_blocking_command: false,
             usage: Usage::default(),
             query_peak: 0,
             has_unsent_pushes: false,
@@ -374,11 +380,15 @@ impl Conn {
         let missing = self.resume.as_ref().map_or(0, |r| r.bytes_needed().saturating_sub(len));
         let capacity = self.query_buffer.capacity() - len;
         if !self.read_ahead.is_empty() {
-            let mut buffer = [0; QUERY_BUFFER_BYTES_MIN];
-            let count = self.take_read_ahead(&mut buffer)?;
-            self.query_buffer.reserve_exact(missing);
-            self.buffer_query(&buffer[..count]);
-            return Ok(count);
+            // The buffer must not grow without need: it is parsed again after each wait.
+            let count = if capacity == 0 { QUERY_BUFFER_BYTES_MIN } else { capacity };
+            let count = count.max(missing).min(self.read_ahead.len());
+            let mut buffer = std::mem::take(&mut self.query_buffer);
+            buffer.reserve_exact(count.max(missing));
+            buffer.resize(len + count, 0);
+            let result = self.take_read_ahead(&mut buffer[len..]);
+            self.query_buffer = buffer;
+            return result;
         } else if let Socket::Tls(socket) = &mut self.socket {
             if capacity < missing {
                 self.query_buffer.reserve_exact(missing);
@@ -413,7 +423,8 @@ impl Conn {
 
     #[cold]
     fn take_read_ahead(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = self.read_ahead.read(buffer)?;
+        let len = buffer.len().min(self.read_ahead.len());
+        self.read_ahead.read_exact(&mut buffer[..len])?;
         if self.read_ahead.is_empty() {
             self.read_ahead = VecDeque::new();
         }
@@ -422,7 +433,7 @@ impl Conn {
 
     /// Returns the number of received bytes that have not been executed.
     #[inline]
-    pub(super) fn input_bytes(&self) -> usize {
+    fn input_bytes(&self) -> usize {
         self.query_buffer.len() + self.read_ahead.len()
     }
 

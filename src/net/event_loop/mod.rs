@@ -701,7 +701,8 @@ impl EventLoop {
             WaitReason::Latch | WaitReason::Completion | WaitReason::Backpressure => {
                 self.parked.push(token);
             }
-            WaitReason::Lock | WaitReason::Durability | WaitReason::Fence => {}
+            WaitReason::Lock | WaitReason::Durability => {}
+            WaitReason::Fence => self.wait_for_fence(token),
             WaitReason::Read => self.queue_reads(token),
             WaitReason::Fiber => self.scheduler.add_waiter(token, had_fiber_turn),
             WaitReason::Pause => {

@@ -41,7 +41,9 @@ pub(super) struct Fences {
 }
 
 struct PendingFence {
+    /// The connections that are parked for it.
     conns: Vec<ConnId>,
+    /// A tick, which also identifies the fence.
     started_at: u64,
     /// The number of handovers at that time. `None` once the workers have been checked twice.
     handovers: Option<u64>,
@@ -218,7 +220,7 @@ impl EventLoop {
                 self.conns[token].fenced_bytes = received_bytes(&self.conns[token]);
             } else {
                 self.round.stop_at_fence(request);
-                fence.conns.push(self.conns[token].client.conn);
+                self.conns[token].fence_started_at = now;
             }
         }
         self.fences.pending.extend((!has_passed).then_some(fence));
@@ -280,17 +282,28 @@ impl EventLoop {
         true
     }
 
+    /// Parks a connection that has reached its fenced request. If an earlier request was suspended,
+    /// the fence may have passed already.
+    pub(super) fn wait_for_fence(&mut self, token: usize) {
+        let conn = &self.conns[token];
+        match self.fences.pending.iter_mut().rfind(|it| it.started_at == conn.fence_started_at) {
+            Some(fence) => fence.conns.push(conn.client.conn),
+            None => self.resume_publisher(token),
+        }
+    }
+
+    fn resume_publisher(&mut self, token: usize) {
+        self.conns[token].fenced_bytes = received_bytes(&self.conns[token]);
+        self.resume(token, WaitReason::Fence);
+    }
+
     /// Resumes the connections whose fence has passed.
     pub(super) fn resume_publishers(&mut self) {
         let mut pending = std::mem::take(&mut self.fences.pending);
         pending.retain_mut(|fence| {
             let has_passed = self.advance_fence(fence);
             for conn in fence.conns.iter().filter(|_| has_passed) {
-                if let Some(token) = self.find(*conn)
-                    && self.resume(token, WaitReason::Fence)
-                {
-                    self.conns[token].fenced_bytes = received_bytes(&self.conns[token]);
-                }
+                self.find(*conn).into_iter().for_each(|token| self.resume_publisher(token));
             }
             !has_passed
         });

@@ -1,4 +1,4 @@
-//! Reads from blocked and paused clients, in order to notice when they disconnect.
+//! Reads from clients in a blocking command, in order to notice when they disconnect.
 //!
 //! The end of a connection waits behind its unread input. Without reading, a `BLPOP` whose client
 //! has gone would take the next element, which would be lost.
@@ -8,10 +8,6 @@ use std::io::ErrorKind;
 use super::EventLoop;
 use crate::net::conn::ConnState;
 use crate::server::command::WaitReason;
-
-/// A paused client is read up to this size, which exceeds the usual socket buffers of both ends. A
-/// bulk load then waits for the end of the pause instead of filling the memory.
-const PAUSED_INPUT_BYTES_MAX: usize = 16 << 20;
 
 impl EventLoop {
     /// Cancels a blocked or paused command if its client has disconnected. Otherwise schedules a
@@ -41,9 +37,8 @@ impl EventLoop {
         let Some(conn) = self.conns.get_mut(token) else { return false };
         match conn.state {
             ConnState::Waiting(WaitReason::Blocked) => {}
-            ConnState::Waiting(WaitReason::Pause)
-                if conn.input_bytes() < PAUSED_INPUT_BYTES_MAX
-                    && !self.executor.server.is_unauthenticated(&conn.client) => {}
+            // A bulk load must wait for the end of a pause instead of filling the memory.
+            ConnState::Waiting(WaitReason::Pause) if conn.is_in_blocking_command => {}
             _ => return false,
         }
         match conn.read_ahead() {

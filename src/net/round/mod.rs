@@ -317,9 +317,12 @@ impl Round {
             if reason == WaitReason::Read && executor.is_in_batch() {
                 self.read_ahead(executor, conns, at);
             }
+            let request = self.requests[at];
+            conns[self.pipelines[request.pipeline as usize].token].is_in_blocking_command =
+                request.command.is_some_and(|it| it.flags.intersects(Flags::BLOCKING));
             // A blocked request has been consumed. Only the later ones go back.
             let first = at + usize::from(reason == WaitReason::Blocked);
-            self.stop_pipeline(conns, self.requests[at].pipeline, first, reason);
+            self.stop_pipeline(conns, request.pipeline, first, reason);
         }
     }
 }

@@ -283,6 +283,16 @@ fn requests_behind_a_blocked_command_run_in_order_and_have_a_limit() {
     assert!(results.into_iter().eq((0..1500).map(|n| Reply::Bulk(format!("{n:01000}").into()))));
 }
 
+/// Reading it could evict the whole data set.
+#[test]
+fn bulk_load_stays_in_its_socket_during_a_pause() {
+    let server = start("1", &["--client-query-buffer-limit", "1mb"]);
+    let (mut operator, mut loader) = (server.client(), server.client());
+    assert_replies(&mut operator, &[("CLIENT PAUSE 300 WRITE", "+OK")]);
+    loader.send_raw(&long_pipeline(3000)).expect("the server keeps the connection");
+    (1..=3000).for_each(|len| assert_eq!(read_reply(&mut loader), format!(":{len}")));
+}
+
 /// Redis 8.8 takes over 100 bytes for each key of each client. This took over 400.
 #[test]
 fn client_that_blocks_on_many_keys_takes_little_memory() {

@@ -137,6 +137,21 @@ fn message_does_not_overtake_a_subscription_that_takes_several_reads() {
     }
 }
 
+/// Regression test: the fence passed while the connection was suspended, and it then waited forever.
+#[test]
+fn publish_behind_a_suspended_command_is_not_left_waiting() {
+    let server = start(&["--threads", "2"]);
+    let client = &mut server.client();
+    assert_replies(client, &[("DEBUG FAULT-INJECTION 100", "+OK"), ("SADD set a", ":1")]);
+    for _ in 0..20 {
+        // A subscription in the same round always makes a publisher wait.
+        publish(
+            client,
+            &["SUNIONSTORE copy set", "PUBLISH room hello", "SUBSCRIBE other", "RESET"],
+        );
+    }
+}
+
 #[test]
 fn publisher_does_not_wait_for_a_blocked_or_paused_subscriber() {
     let server = start(&["--threads", "4"]);

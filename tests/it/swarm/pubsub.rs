@@ -21,7 +21,8 @@ pub(super) fn join_and_publish(
     let (subscriber, publisher) = (&mut Client::connect(port)?, &mut Client::connect(port)?);
     let channel = format!("__keyspace@0__:{key}");
     let commands = match rng.random_range(0..3) {
-        0 => vec![command!["PUBLISH", channel, "set"]],
+        // Fault injection may suspend the connection before it publishes.
+        0 => vec![command!["SUNION", key, key], command!["PUBLISH", channel, "set"]],
         1 => vec![command!["MULTI"], command!["PUBLISH", channel, "set"], command!["EXEC"]],
         _ => vec![command!["SET", key, 1], command!["DEL", key]],
     };
