@@ -325,7 +325,10 @@ impl Point for Code<'_> {
     }
 
     fn is_equivalent(self, other: Self) -> bool {
-        self.parts().0 == other.parts().0 && self.exact_distance(other) <= 0.0
+        // With `Cosine`, the distance between equal vectors can be above 0.
+        self.parts().0 == other.parts().0
+            && (self.space.exact(self.id).bytes() == self.space.exact(other.id).bytes()
+                || self.exact_distance(other) <= 0.0)
     }
 
     #[inline]
@@ -336,6 +339,7 @@ impl Point for Code<'_> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 
@@ -343,6 +347,8 @@ mod tests {
     use crate::ElementType::{self, *};
 
     const COUNT: usize = 1500;
+    const ELEMENT_TYPES: [ElementType; 6] = [Float32, Float64, Float16, BFloat16, Int8, UInt8];
+    const METRICS: [Metric; 3] = [Metric::L2, Metric::InnerProduct, Metric::Cosine];
 
     /// Returns vectors whose elements are at most `spread` above `offset`.
     fn vectors(format: Format, (offset, spread): (f64, f64), count: usize) -> Vec<Arc<Vector>> {
@@ -384,17 +390,122 @@ mod tests {
         Format { element_type, dimensions, metric }
     }
 
-    #[test]
-    fn every_element_type_and_metric_has_a_high_recall() {
-        for element_type in [Float32, Float64, Float16, BFloat16, Int8, UInt8] {
-            for metric in [Metric::L2, Metric::InnerProduct, Metric::Cosine] {
-                let format = format(element_type, 12, metric);
-                let range = (if element_type == UInt8 { 0.0 } else { -50.0 }, 100.0);
-                let all = vectors(format, range, COUNT);
-                let recall = recall(&build(format, &all), &all, &vectors(format, range, 20));
-                assert!(recall > 0.95, "{format:?}: {recall}");
+    /// Returns a random, equal, nearly equal, parallel, zero, tiny or huge vector. `earlier` holds
+    /// the elements of the results so far.
+    fn awkward_vector(
+        format: Format,
+        earlier: &mut Vec<Vec<f64>>,
+        rng: &mut StdRng,
+    ) -> Arc<Vector> {
+        let (tiny, huge) = match format.element_type {
+            Float64 => (1e-170, 1e150),
+            Float32 | BFloat16 => (1e-30, 1e36),
+            Float16 => (1e-7, 500.0),
+            Int8 | UInt8 => (0.02, 100.0),
+        };
+        let mut elements = match earlier.len() {
+            len if len > 0 && rng.random() => earlier[rng.random_range(0..len.min(8))].clone(),
+            _ => Vec::from_iter((0..format.dimensions).map(|_| rng.random_range(-50.0..50.0))),
+        };
+        earlier.push(elements.clone());
+        elements[0] += [0.0, 0.0, 0.0, 1e-12, 1e-5, 1.0][rng.random_range(0..6)];
+        let factor = [0.0, tiny, huge, 0.3].get(rng.random_range(0..12)).copied().unwrap_or(1.0);
+        let mut blob = Vec::new();
+        for number in elements.iter().map(|it| it * factor) {
+            let number = match format.element_type {
+                Int8 => (number as i8).into(),
+                UInt8 => (number.abs() as u8).into(),
+                _ => number,
+            };
+            format.element_type.encode(number, &mut blob);
+        }
+        format.vector(&blob).expect("the elements are finite").into()
+    }
+
+    fn all_formats(dimensions: usize) -> impl Iterator<Item = Format> {
+        ELEMENT_TYPES.into_iter().flat_map(move |it| METRICS.map(|by| format(it, dimensions, by)))
+    }
+
+    fn contents(index: &VectorIndex) -> Vec<Arc<Vector>> {
+        Vec::from_iter((0..index.len()).flat_map(|id| index.vectors.row(id)[0].clone()))
+    }
+
+    fn save(index: &VectorIndex) -> Vec<u8> {
+        let mut saved = Vec::new();
+        (0..index.len()).for_each(|id| index.save(id, &mut saved));
+        saved
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(4))]
+
+        #[test]
+        fn invariants_hold_through_insertions_replacements_and_removals(
+            seed: u64,
+            dimensions in prop::sample::select(&[1usize, 2, 7, 40][..]),
+            m in 4..7usize,
+        ) {
+            for format in all_formats(dimensions) {
+                let (rng, earlier) = (&mut StdRng::seed_from_u64(seed), &mut Vec::new());
+                let mut index = VectorIndex::new(format, m);
+                // The graph grows, has its vectors replaced, and shrinks until it is empty.
+                for (removals, insertions) in [(0.2, 1.0), (1.0, 1.0), (1.0, 0.1)] {
+                    for _ in 0..120 {
+                        if !index.is_empty() && rng.random_bool(removals) {
+                            index.swap_remove(rng.random_range(0..index.len()));
+                            index.graph.assert_invariants();
+                        }
+                        if rng.random_bool(insertions) {
+                            index.insert(awkward_vector(format, earlier, rng), 10);
+                            index.graph.assert_invariants();
+                        }
+                    }
+                    if let Some((restored, _)) = index.restore(&save(&index), &contents(&index)) {
+                        prop_assert_eq!(restored.len(), index.len());
+                        restored.graph.assert_invariants();
+                    }
+                    let (target, count) = (&*awkward_vector(format, earlier, rng), 1000);
+                    let (ef, expansions_max) = (count, count);
+                    let all = Probe { target, ef, count, expansions_max, accept: &|_| true };
+                    let found = index.search(all).map(|it| it.len());
+                    prop_assert_eq!(found, Some(index.len() as usize));
+                }
             }
         }
+    }
+
+    #[test]
+    fn every_element_type_and_metric_has_a_high_recall_also_after_removals() {
+        for format in all_formats(12) {
+            let range = (if format.element_type == UInt8 { 0.0 } else { -50.0 }, 100.0);
+            let (mut index, rng) =
+                (build(format, &vectors(format, range, COUNT)), &mut StdRng::seed_from_u64(1));
+            for len in [COUNT, COUNT / 2, COUNT / 5] {
+                while index.len() as usize > len {
+                    index.swap_remove(rng.random_range(0..index.len()));
+                }
+                index.graph.assert_invariants();
+                let recall = recall(&index, &contents(&index), &vectors(format, range, 20));
+                assert!(recall > 0.95, "{format:?}, {len} vectors: {recall}");
+            }
+        }
+    }
+
+    /// Rounding puts some of these vectors at a distance from themselves.
+    #[test]
+    fn copies_do_not_hide_the_others_with_cosine() {
+        let (format, range) = (format(Float32, 12, Metric::Cosine), (-1.0, 2.0));
+        let mut all = vectors(format, range, COUNT);
+        let inexact = all.iter().filter(|it| format.distance(it, it) > 0.0).take(5);
+        let inexact = Vec::from_iter(inexact.cloned());
+        assert_eq!(inexact.len(), 5);
+        let copy = |at: usize| format.vector(inexact[at % 5].bytes()).expect("it is finite").into();
+        all.splice(0..0, (0..1000).map(copy));
+        let index = build(format, &all);
+        let copies_with_links = (5..1000).filter(|id| index.graph.links(*id, 0).len() > 2).count();
+        assert!(copies_with_links < 100, "{copies_with_links}");
+        let recall = recall(&index, &all, &vectors(format, range, 50));
+        assert!(recall > 0.95, "{recall}");
     }
 
     #[test]

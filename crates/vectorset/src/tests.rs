@@ -1,5 +1,5 @@
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -55,21 +55,8 @@ fn new_set(dimensions: usize, quantization: Quantization, m: usize) -> VectorSet
     VectorSet::new(Settings { dimensions, quantization, m }, None)
 }
 
-/// Checks the invariants of the graph.
 fn check_graph(set: &VectorSet) {
-    let graph = &set.graph;
-    assert!((0..graph.len()).all(|id| graph.level(id) <= set.max_level()));
-    for layer in (0..=set.max_level()).filter(|_| !set.is_empty()) {
-        let members = BTreeSet::from_iter((0..graph.len()).filter(|id| graph.level(*id) >= layer));
-        for &id in &members {
-            let links = graph.links(id, layer);
-            assert_eq!(BTreeSet::from_iter(links).len(), links.len());
-            assert!(links.iter().all(|it| *it != id && graph.links(*it, layer).contains(&id)));
-        }
-        let successor = |id: &Id| graph.links(*id, layer).iter().take(2).next_back().copied();
-        let ring = std::iter::successors(Some(graph.entry), successor).take(members.len());
-        assert_eq!(BTreeSet::from_iter(ring), members);
-    }
+    set.graph.assert_invariants();
 }
 
 /// Returns vectors around 20 centers.
@@ -175,6 +162,33 @@ proptest! {
             let element = set.get(&[name]).expect("the element exists");
             prop_assert_eq!(element.attribute().unwrap_or_default(), text);
             prop_assert_eq!(element.vector().row, set.vectors.format.encode(&vector.map(f32::from)));
+        }
+    }
+
+    /// The vectors are random, equal, nearly equal, parallel, zero, tiny, huge or not finite.
+    #[test]
+    fn invariants_hold_for_awkward_vectors(seed: u64, dimensions in 1..70usize, kind in 0..3usize) {
+        let mut set = new_set(dimensions, QUANTIZATIONS[kind], 4);
+        let rng = &mut StdRng::seed_from_u64(seed);
+        for removals in [0.1, 0.9] {
+            for _ in 0..200 {
+                let name = [rng.random_range(0..100u8)];
+                let pattern = if rng.random() { rng.random_range(0..4) } else { rng.random() };
+                let pattern = &mut StdRng::seed_from_u64(pattern);
+                let factors = [0.0, 1e-42, 1e38, 0.3, f32::INFINITY];
+                let factor = factors.get(rng.random_range(0..15)).copied().unwrap_or(1.0);
+                let component = |_| factor * pattern.random_range(-1f32..1.0);
+                let mut vector = Vec::from_iter((0..dimensions).map(component));
+                vector[0] += [0.0, 0.0, 1e-6, 1e-2][rng.random_range(0..4)];
+                match rng.random_bool(removals) {
+                    true => set.remove(&name),
+                    false => set.insert(&name, &vector, 8),
+                };
+                check_graph(&set);
+            }
+            if !set.is_empty() {
+                check_graph(&load(&save(&set))?);
+            }
         }
     }
 

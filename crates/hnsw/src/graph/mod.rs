@@ -6,6 +6,8 @@
 //!
 //! # Invariants
 //! - Links are mutual, and an element has at most one ordinary link or ring position per neighbor.
+//! - No element is its own neighbor. No invariant depends on a distance, because the distance of a
+//!   vector from itself need not be 0.
 //! - The predecessors and successors of a layer form one ring. In a ring of one or two elements,
 //!   the predecessor is also the successor.
 //! - The entry point has the highest level.
@@ -114,10 +116,12 @@ impl Graph {
         row[PREDECESSOR..=links.len()].copy_from_slice(links);
     }
 
-    /// Adds an ordinary link if both elements have room and are not linked yet.
+    /// Adds an ordinary link if the elements differ, have room and are not linked yet.
     fn try_link(&mut self, a: Id, b: Id, layer: usize) -> bool {
-        let can_link =
-            self.has_room(a, layer) && self.has_room(b, layer) && !self.are_linked(a, b, layer);
+        let can_link = a != b
+            && self.has_room(a, layer)
+            && self.has_room(b, layer)
+            && !self.are_linked(a, b, layer);
         if can_link {
             for (from, to) in [(a, b), (b, a)] {
                 let row = self.row_mut(from, layer);
@@ -144,6 +148,30 @@ impl Graph {
         self.base.relocate(id, relocator);
         if let Some([Some(rows)]) = self.upper.relocate(id, relocator) {
             relocate(rows, relocator);
+        }
+    }
+
+    /// Panics if an invariant is violated. For tests.
+    pub fn assert_invariants(&self) {
+        let top = (0..self.len()).map(|id| self.level(id)).max();
+        let Some(top) = top else { return };
+        assert_eq!(self.level(self.entry), top, "the level of the entry point");
+        assert_eq!(self.upper_bytes, (0..self.len()).map(|id| self.upper_bytes_of(id)).sum());
+        for layer in 0..=top {
+            let members = Vec::from_iter((0..self.len()).filter(|id| self.level(*id) >= layer));
+            for &id in &members {
+                let (row, links) = (self.row(id, layer), self.links(id, layer));
+                assert_eq!(row[COUNT] as usize, links.len().max(RING_LINKS), "{id} has {row:?}");
+                assert_eq!(self.row(row[SUCCESSOR], layer)[PREDECESSOR], id, "{id} has {row:?}");
+                for (at, &other) in links.iter().enumerate() {
+                    let is_distinct = other != id && !links[..at].contains(&other);
+                    assert!(is_distinct && self.are_linked(other, id, layer), "{id} has {row:?}");
+                }
+            }
+            let next =
+                |id: &Id| Some(self.row(*id, layer)[SUCCESSOR]).filter(|it| *it != self.entry);
+            let ring = std::iter::successors(Some(self.entry), next);
+            assert_eq!(ring.count(), members.len(), "the ring of layer {layer}");
         }
     }
 

@@ -41,7 +41,8 @@ impl Graph {
             }
             let vector = vectors.point(id);
             let unlinked = neighbors.iter().filter(|other| {
-                !self.are_linked(id, other.id(), layer)
+                other.id() != id
+                    && !self.are_linked(id, other.id(), layer)
                     && !vector.is_equivalent(vectors.point(other.id()))
             });
             let cost = |other: &Candidate| {
