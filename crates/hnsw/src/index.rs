@@ -535,8 +535,8 @@ mod tests {
     fn saved_graph_is_a_hint_for_the_vectors_that_still_exist() {
         let (format, range) = (format(Float32, 8, Metric::L2), (-1.0, 2.0));
         let (all, new) = (vectors(format, range, COUNT), vectors(format, range, 7));
-        let (index, mut saved) = (build(format, &all), Vec::new());
-        (0..index.len()).for_each(|id| index.save(id, &mut saved));
+        let index = build(format, &all);
+        let saved = save(&index);
         let (restored, others) =
             index.restore(&saved, &[&all[200..], &new].concat()).expect("most vectors exist");
         assert_eq!((restored.len() as usize, others.len()), (COUNT - 200, new.len()));
@@ -549,6 +549,28 @@ mod tests {
             damaged[at] ^= 0x11;
             if let Some((restored, others)) = index.restore(&damaged, &all) {
                 assert_eq!(restored.len() as usize + others.len(), COUNT);
+                restored.graph.assert_invariants();
+            }
+        }
+    }
+
+    #[test]
+    fn saved_self_link_duplicate_link_or_one_way_link_is_dropped() {
+        let format = format(Float32, 8, Metric::Cosine);
+        let all = vectors(format, (-1.0, 2.0), 200);
+        let index = build(format, &all);
+        let links = index.graph.links(0, 0);
+        let stranger = (1..).find(|id| !links.contains(id)).expect("an element has few links");
+        for target in [0, links[0], stranger] {
+            for position in 1..links.len() {
+                let mut saved = save(&index);
+                saved[16 + 4 * position..][..4].copy_from_slice(&target.to_le_bytes());
+                let (mut restored, _) = index.restore(&saved, &all).expect("the vectors exist");
+                assert_eq!(restored.len(), 200);
+                while !restored.is_empty() {
+                    restored.graph.assert_invariants();
+                    restored.swap_remove(0);
+                }
             }
         }
     }

@@ -249,15 +249,29 @@ fn graph_items(elements: &[&[&[u64]]]) -> Vec<Saved> {
 }
 
 #[test]
-fn invalid_links_are_rejected() {
+fn invalid_elements_are_rejected() {
     let fault = |elements: &[&[&[u64]]]| load(&graph_items(elements)).expect_err("it is invalid").0;
-    assert!(fault(&[&[&[1]], &[&[]]]).contains("not mutual"));
-    assert!(fault(&[&[&[0]]]).contains("not mutual"));
-    assert!(fault(&[&[&[1], &[1]], &[&[0]]]).contains("not mutual"));
-    assert!(fault(&[&[&[1, 1]], &[&[0, 0]]]).contains("duplicate link"));
     assert!(fault(&[&[&[7]]]).contains("missing element"));
     assert!(fault(&[&[&[][..]; 18]]).contains("invalid level"));
     assert!(fault(&[]).contains("invalid size"));
+}
+
+#[test]
+fn self_links_duplicate_links_and_one_way_links_are_dropped() {
+    let check = |elements: &[&[&[u64]]]| {
+        let mut set = load(&graph_items(elements)).expect("the elements are valid");
+        assert_eq!(set.len(), elements.len());
+        for id in 0..elements.len() {
+            check_graph(&set);
+            assert!(set.remove(&[id as u8]));
+        }
+    };
+    check(&[&[&[1]], &[&[]]]);
+    check(&[&[&[0]]]);
+    check(&[&[&[0, 0], &[0, 0]]]);
+    check(&[&[&[1], &[1]], &[&[0]]]);
+    check(&[&[&[1, 1]], &[&[0, 0]]]);
+    check(&[&[&[3, 1, 0, 0, 2]], &[&[0, 2, 3, 3]], &[&[1, 3]], &[&[2, 0, 1]]]);
 }
 
 #[test]

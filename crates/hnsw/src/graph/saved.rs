@@ -1,4 +1,4 @@
-//! Validating serialized links, and building the graph from them.
+//! Building the graph from serialized links, without those that violate its invariants.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -7,13 +7,11 @@ use std::ops::Range;
 use super::Graph;
 use crate::Id;
 
-/// Why some links are not those of a graph.
+/// Why some links do not belong to the elements that were saved with them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InvalidLinks {
     DuplicateId,
     MissingElement,
-    DuplicateLink,
-    NotMutual,
 }
 
 /// The links of all elements, in the order of the input.
@@ -44,7 +42,7 @@ impl SavedLinks {
     /// Sets the links and the entry point of a graph that has the elements, but no links.
     pub fn apply(mut self, graph: &mut Graph) -> Result<(), InvalidLinks> {
         let targets = self.resolve_targets()?;
-        self.check(graph, targets.clone())?;
+        let targets = self.retain_valid(graph, targets);
         let rank = |id: &Id| (graph.level(*id), Reverse(self.elements[*id as usize].0));
         graph.entry = (0..graph.len()).max_by_key(rank).unwrap_or(0);
 
@@ -84,24 +82,34 @@ impl SavedLinks {
         targets.ok_or(InvalidLinks::MissingElement)
     }
 
-    fn check(&self, graph: &Graph, mut targets: Vec<Id>) -> Result<(), InvalidLinks> {
-        self.lists.iter().for_each(|list| targets[list.clone()].sort_unstable());
+    /// Removes the links that are repeated, are not mutual, or lead to their own element. Links are
+    /// derived from the vectors, so a bad one is no reason to refuse the data.
+    fn retain_valid(&mut self, graph: &Graph, mut targets: Vec<Id>) -> Vec<Id> {
+        let mut sorted = targets.clone();
+        self.lists.iter().for_each(|list| sorted[list.clone()].sort_unstable());
+        let find = |from: Id, to: Id, layer: usize| {
+            let list = (graph.level(from) >= layer).then(|| self.list(from, layer))?;
+            Some(list.start + sorted[list].binary_search(&to).ok()?)
+        };
+        let (mut lists, mut is_kept) = (Vec::new(), vec![false; sorted.len()]);
         for id in 0..graph.len() {
             for layer in 0..=graph.level(id) {
-                let links = &targets[self.list(id, layer)];
-                links
-                    .is_sorted_by(|a, b| a < b)
-                    .then_some(())
-                    .ok_or(InvalidLinks::DuplicateLink)?;
-                let is_mutual = |&other: &Id| {
-                    other != id
-                        && (layer == 0 || graph.level(other) >= layer)
-                        && targets[self.list(other, layer)].binary_search(&id).is_ok()
-                };
-                links.iter().all(is_mutual).then_some(()).ok_or(InvalidLinks::NotMutual)?;
+                let list = self.list(id, layer);
+                let mut end = list.start;
+                for at in list.clone() {
+                    let other = targets[at];
+                    if other != id
+                        && let Some(reverse) = find(other, id, layer)
+                        && !std::mem::replace(&mut is_kept[reverse], true)
+                    {
+                        (targets[end], end) = (other, end + 1);
+                    }
+                }
+                lists.push(list.start..end);
             }
         }
-        Ok(())
+        self.lists = lists;
+        targets
     }
 }
 

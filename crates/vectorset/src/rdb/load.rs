@@ -11,7 +11,7 @@ use super::{
 use crate::{DIMENSIONS_MAX, Id, M_RANGE, Projection, Quantization, Settings, VectorSet};
 
 impl VectorSet {
-    /// Decodes a set and checks all of its invariants.
+    /// Decodes a set. Links that violate the invariants of the graph are dropped.
     pub fn load(input: &mut dyn Source) -> Result<Self, Corrupt> {
         let (dimensions, count) = (load_dimensions(input)?, input.unsigned()?);
         let (encoding, flags) = (input.unsigned()?, input.unsigned()?);

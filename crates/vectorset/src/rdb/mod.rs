@@ -52,8 +52,6 @@ impl From<InvalidLinks> for Corrupt {
         Self(match fault {
             InvalidLinks::DuplicateId => "a vector set has a duplicate ID",
             InvalidLinks::MissingElement => "a vector set has a link to a missing element",
-            InvalidLinks::DuplicateLink => "a vector set has a duplicate link",
-            InvalidLinks::NotMutual => "a vector set has a link that is not mutual",
         })
     }
 }
