@@ -331,6 +331,16 @@ fn equal_vectors_are_reachable_and_do_not_hide_others() {
     assert_recall(&set, QUERY);
 }
 
+/// The test suite of redis-py expects that of binary vectors whose components are all positive.
+#[test]
+fn equal_vectors_give_the_graph_the_same_height_as_others() {
+    let [mut equal, mut distinct] = [(); 2].map(|()| new_set(24, Quantization::Binary, 8));
+    fill(&mut equal, "elem", &vec![vec![1.0; 24]; 100]);
+    fill(&mut distinct, "elem", &clustered(100, 0));
+    check_graph(&equal);
+    assert!(equal.max_level() > 0 && equal.max_level() == distinct.max_level());
+}
+
 #[test]
 fn search_does_not_visit_every_copy_of_a_vector() {
     let (mut set, vectors) = (new_set(24, Quantization::Int8, 16), clustered(200, 0));

@@ -24,6 +24,7 @@ impl Graph {
         // A search that started at a copy would not reach the links of the original.
         if let Some(equal) = equal {
             self.push(0);
+            self.raise_entry(level);
             return self.enter_ring(id, equal, 0);
         }
         self.push(level);

@@ -109,6 +109,22 @@ impl Graph {
         id
     }
 
+    /// Extends the entry point to `level`, if that is higher. The height of the graph thus depends
+    /// only on the levels that were drawn, although copies of a vector stay in layer 0.
+    fn raise_entry(&mut self, level: usize) {
+        let (id, top) = (self.entry, self.level(self.entry));
+        if level <= top {
+            return;
+        }
+        self.upper_bytes -= self.upper_bytes_of(id);
+        let rows = &mut self.upper.row_mut(id)[0];
+        let mut words = rows.as_deref().unwrap_or_default().to_vec();
+        words.resize(level * (1 + self.degree), 0);
+        *rows = Some(words.into());
+        self.upper_bytes += self.upper_bytes_of(id);
+        (top + 1..=level).for_each(|layer| self.set_links(id, layer, &[id, id]));
+    }
+
     /// Replaces the links of an element, starting with its predecessor and its successor.
     fn set_links(&mut self, id: Id, layer: usize, links: &[Id]) {
         let row = self.row_mut(id, layer);
