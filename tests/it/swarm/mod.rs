@@ -94,6 +94,7 @@ fn run_seed(seed: u64) {
         eviction::check_overwrites(&plan, &deployment, rng);
         eviction::check_indexing(&plan, &deployment);
     }
+    search::check_vector_removal(&plan, &deployment, rng);
     search::send_foreign_definitions(&plan, &deployment);
     checks::restart_from_files(&plan, &mut deployment, rng);
     search::check_flush(&plan, &mut deployment);

@@ -14,6 +14,10 @@ use crate::support::{Reply, Server};
 
 const MARKERS: usize = 4;
 
+/// Enough for a graph, which needs 1,000 vectors.
+const VECTORS: usize = 1200;
+const DIMENSIONS: usize = 16;
+
 /// The script can become long and be rolled back.
 const MOVE_SCRIPT: &str = "for i = 3, #ARGV do \
     redis.call('HSET', ARGV[i], 'marker', i == ARGV[1] + 3 and 'on' or 'off', 'group', ARGV[2]) \
@@ -106,6 +110,60 @@ pub(super) fn read(router: &mut Router, group: usize) -> Vec<Reply> {
     ids.inspect(|(key, id)| assert!(key.ends_with(&format!(":doc:{}", text(id))), "{key}"))
         .map(|it| it.1)
         .collect()
+}
+
+/// Deletes, replaces and expires a third of the vectors of a `COSINE` graph, which makes every node
+/// remove them in the background. Checks that the others are found.
+pub(super) fn check_vector_removal(plan: &Plan, deployment: &Deployment<'_>, rng: &mut StdRng) {
+    if !plan.has(Feature::Search) {
+        return;
+    }
+    let (router, prefix) = (&mut Router::new(&deployment.addresses()), plan.key(0, "vector:"));
+    let create = format!(
+        "FT._CREATEIFNX vectors PREFIX 1 {prefix} SCHEMA v VECTOR HNSW 10 TYPE FLOAT32 \
+         DIM {DIMENSIONS} DISTANCE_METRIC COSINE M 4 EF_CONSTRUCTION 20"
+    );
+    router.call(0, create.split(' ').map(str::to_owned).collect());
+    let key = |number: usize| format!("{prefix}{number}");
+    // The four characters are a number from 2 to 8.
+    let mut vector = || {
+        let mut element =
+            |_| [(); 3].map(|()| rng.random_range('!'..='~')).into_iter().chain(['@']);
+        String::from_iter((0..DIMENSIONS).flat_map(&mut element))
+    };
+    let send = |router: &mut Router, commands: Vec<Command>| {
+        eventually(|| match router.send(router.owner(0), 0, &commands) {
+            Some(replies) if replies.iter().all(|it| matches!(it, Reply::Int(_))) => Ok(()),
+            replies => Err(format!("{:?} failed: {:.200}", commands[0], format!("{replies:?}"))),
+        });
+        // A graph removes its deleted vectors before it links new ones.
+        eventually(|| {
+            let info = router.call(0, command!["FT.INFO", "vectors"]).to_string();
+            if info.contains("unlinked_vectors, :0,") { Ok(()) } else { Err(info) }
+        });
+    };
+    let mut vectors = Vec::from_iter((0..VECTORS).map(|_| vector()));
+    let write = |number: usize, vector: &String| command!["HSET", key(number), "v", vector];
+    send(router, Vec::from_iter((0..VECTORS).map(|it| write(it, &vectors[it]))));
+    let removed = VECTORS / 4;
+    let mut changes = Vec::from_iter((0..removed).map(|number| match number % 2 {
+        0 => command!["DEL", key(number)],
+        _ => command!["PEXPIREAT", key(number), 1],
+    }));
+    for (number, old) in vectors.iter_mut().enumerate().take(VECTORS / 3).skip(removed) {
+        *old = vector();
+        changes.push(write(number, old));
+    }
+    send(router, changes);
+    let targets = Vec::from_iter((removed..VECTORS).step_by(20));
+    let hits = targets.iter().filter(|number| {
+        let search = command!["FT.SEARCH", "vectors", "*=>[KNN 1 @v $v EF_RUNTIME 40]"];
+        let options = command!["NOCONTENT", "PARAMS", 2, "v", vectors[**number], "DIALECT", 2];
+        text(&items(router.call(0, [search, options].concat()))[1]) == key(**number)
+    });
+    let hits = hits.count();
+    assert!(10 * hits >= 8 * targets.len(), "found {hits} of {} vectors", targets.len());
+    router.call(0, command!["FT.DROPINDEX", "vectors", "DD"]);
 }
 
 /// Sends a primary the definitions of another cluster, which would delete the index and all hashes.
