@@ -2,7 +2,6 @@
 //! commands encode it as RESP.
 
 use std::fmt::Write;
-use std::sync::atomic::Ordering;
 
 use tsubame_base::CompactSort;
 
@@ -280,7 +279,7 @@ pub fn links(cluster: &Cluster) -> Vec<LinkInfo> {
             let Some(link) = link.and_then(|link| cluster.link(link)) else {
                 continue;
             };
-            let events = match (link.connected, link.queued_bytes.load(Ordering::Relaxed)) {
+            let events = match (link.connected, link.queued_bytes()) {
                 (false, _) => "",
                 (true, 0) => "r",
                 (true, _) => "rw",

@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quanta::Clock as Ticks;
 use tokio::sync::Notify;
 use tsubame_base::shard::AtomicSlotSet;
+use tsubame_base::sys::TemporaryMemory;
 
 use super::SlotSet;
 use super::first_slot::FirstSlot;
@@ -22,7 +23,13 @@ use super::node_id::NodeId;
 use super::nodes_conf::NodesFile;
 use super::settings::Millis;
 use super::slot_map::SlotMap;
-use super::state::{BACKPRESSURE_BYTES, Cluster, Output};
+use super::state::{Cluster, Output, QUEUED_BYTES_MAX};
+
+/// The room in a queue for which waiting publishers are woken before the next tick.
+const RESUME_BYTES: usize = 2 << 20;
+
+/// Queued bytes are excluded from `maxmemory` in these steps, so that short queues cost nothing.
+const EXCLUSION_STEP_BYTES: usize = 64 << 10;
 
 /// A thread-safe handle to the cluster state machine, the slot map and `nodes.conf`.
 pub struct ClusterHandle {
@@ -38,6 +45,8 @@ pub struct ClusterHandle {
     exits_on_save_error: AtomicBool,
     /// Set while a node reads published messages too slowly.
     has_backpressure: AtomicBool,
+    /// The queued messages, which must not cause eviction. Set under the lock of `shared`.
+    queue_memory: TemporaryMemory,
     /// The [`Ticks`] value at which this node stops accepting writes.
     writable_until: AtomicU64,
     slot_changes: AtomicU64,
@@ -109,6 +118,7 @@ impl ClusterHandle {
             stopping: AtomicBool::new(false),
             exits_on_save_error: AtomicBool::new(false),
             has_backpressure: AtomicBool::new(false),
+            queue_memory: TemporaryMemory::default(),
             writable_until: AtomicU64::new(0),
             slot_changes: AtomicU64::new(0),
             ticks: Ticks::new(),
@@ -138,13 +148,19 @@ impl ClusterHandle {
 
     /// Called after a link has written output. Wakes the bus if the backpressure may have ended.
     pub(super) fn record_drained(&self, queued_bytes: usize) {
-        if queued_bytes < BACKPRESSURE_BYTES / 2 && self.has_backpressure() {
+        if queued_bytes < QUEUED_BYTES_MAX - RESUME_BYTES {
+            self.recheck_backpressure();
+        }
+    }
+
+    pub(super) fn recheck_backpressure(&self) {
+        if self.has_backpressure() {
             self.wake.notify_one();
         }
     }
 
-    /// Clears the backpressure flag if the queues have drained. Returns `true` if publishers should
-    /// be woken.
+    /// Clears the backpressure flag if the full queues have drained or stalled. Returns `true` if
+    /// publishers should be woken.
     pub(super) fn try_clear_backpressure(&self) -> bool {
         let is_cleared = self.has_backpressure() && !self.shared.lock().cluster.has_backpressure();
         if is_cleared {
@@ -165,11 +181,18 @@ impl ClusterHandle {
     ) -> R {
         self.with(|cluster, _| {
             cluster.publish(sharded, channel, message);
-            if cluster.has_backpressure() {
+            if self.exclude_queues(cluster) > QUEUED_BYTES_MAX && cluster.has_backpressure() {
                 self.has_backpressure.store(true, Ordering::Relaxed);
             }
             deliver_locally()
         })
+    }
+
+    /// Excludes the queues from `maxmemory`. Returns the size of the longest one.
+    fn exclude_queues(&self, cluster: &Cluster) -> usize {
+        let bytes = cluster.longest_queue_bytes();
+        self.queue_memory.set(bytes - bytes % EXCLUSION_STEP_BYTES);
+        bytes
     }
 
     fn set_write_deadline(&self, until: Option<Millis>, now: Millis) {
@@ -252,6 +275,7 @@ impl ClusterHandle {
         self.apply(f);
         let mut shared = self.shared.lock();
         self.set_write_deadline(shared.cluster.writable_until(), (self.clock)().steady);
+        self.exclude_queues(&shared.cluster);
         std::mem::take(&mut shared.outputs)
     }
 

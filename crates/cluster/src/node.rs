@@ -86,9 +86,7 @@ pub struct Node {
     pub link: Option<LinkId>,
     /// The inbound link from the node.
     pub inbound: Option<LinkId>,
-    /// When the node's send queue exceeded [`super::state::BACKPRESSURE_BYTES`]. Survives
-    /// reconnection. After a node timeout, published messages for the node are dropped.
-    pub backpressure_since: Option<Millis>,
+    /// The log has reported that published messages for the node are dropped.
     pub is_dropping_publishes: bool,
     /// The last message of the node showed that it is not a Tsubame server with RPC support.
     pub is_foreign: bool,
@@ -123,7 +121,6 @@ impl Node {
             orphan_since: None,
             link: None,
             inbound: None,
-            backpressure_since: None,
             is_dropping_publishes: false,
             is_foreign: false,
             reports: Vec::new(),

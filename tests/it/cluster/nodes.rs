@@ -4,12 +4,10 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
-
-use crate::support::{Reply, Server, TEST_TIMEOUT, valkey, wait_until};
+use crate::support::commands::info;
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, valkey, wait_until};
 
 /// The node timeout is long, so that an overloaded machine causes no false failure detection.
 const OPTIONS: &[&str] = &["--cluster-enabled", "yes", "--cluster-node-timeout", "15000"];
@@ -130,38 +128,64 @@ fn three_nodes_converge_and_redirect_clients() {
     );
 }
 
-/// Two of the messages fill the kernel's socket buffer and the send queue of the link.
-#[test]
-fn stalled_node_delays_publishers_only_temporarily() {
-    let nodes = [start_cluster_node(), start_cluster_node()];
-    let [first, second] = &nodes;
-    form_cluster(&[first, second]);
-    assert_eq!(call_node(first, "CONFIG SET cluster-node-timeout 2000"), "+OK");
-    second.signal(Signal::STOP);
-    let mut client = first.client();
-    let (message, started) = ("x".repeat(8 << 20), Instant::now());
-    for _ in 0..40 {
-        assert_eq!(client.call(&["PUBLISH", "news", &message]).to_string(), ":0");
-    }
-    // It would take longer if every PUBLISH were delayed by a node timeout.
-    assert!(started.elapsed() < TEST_TIMEOUT, "{:?}", started.elapsed());
-    second.signal(Signal::CONT);
-    let info = node_text(first, "CLUSTER INFO");
-    let dropped =
-        info.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_publish_dropped:"));
-    assert!(dropped.is_some_and(|count| count != "0"), "{info}");
-    let mut subscriber = second.client();
+/// Returns a cluster of two nodes whose links outlast a test, and a subscriber on the second one.
+fn start_publishing_pair() -> ([Server; 2], Client) {
+    let options = ["--cluster-enabled", "yes", "--cluster-node-timeout", "3600000"];
+    let nodes = [(); 2].map(|()| Server::start(&options));
+    form_cluster(&[&nodes[0], &nodes[1]]);
+    let mut subscriber = nodes[1].client();
+    subscriber.call(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0"]);
     subscriber.call(&["SUBSCRIBE", "news"]);
-    let is_received = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_received.load(Ordering::Relaxed) {
-                call_node(first, "PUBLISH news again");
-            }
-        });
-        while !subscriber.read().expect("a message").to_string().ends_with("\"again\"]") {}
-        is_received.store(true, Ordering::Relaxed);
+    (nodes, subscriber)
+}
+
+fn dropped_messages(server: &Server) -> usize {
+    let info = node_text(server, "CLUSTER INFO");
+    let count =
+        info.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_publish_dropped:"));
+    count.and_then(|count| count.parse().ok()).expect("CLUSTER INFO has the counter")
+}
+
+/// A publisher that waited for the node timeout would time out.
+#[test]
+fn frozen_node_does_not_delay_publishers() {
+    let ([first, second], mut subscriber) = start_publishing_pair();
+    let (client, message) = (&mut first.client(), "x".repeat(1 << 20));
+    let limit =
+        info(client, "memory", "used_memory").parse::<u64>().expect("a number") + (16 << 20);
+    client.call(&["CONFIG", "SET", "maxmemory", &limit.to_string()]);
+    second.while_stopped(|| {
+        for _ in 0..60 {
+            assert_eq!(client.call(&["PUBLISH", "news", &message]), Reply::Int(0));
+        }
+        assert_eq!(call_node(&first, "SET bar queues-do-not-count"), "+OK");
     });
+    let dropped = dropped_messages(&first);
+    assert!((10..30).contains(&dropped), "{dropped}");
+    for _ in dropped..60 {
+        subscriber.read().expect("a queued message");
+    }
+    client.call(&["PUBLISH", "news", "again"]);
+    assert!(subscriber.read().expect("a message").to_string().ends_with("\"again\"]"));
+}
+
+/// The receiver runs for a small part of the time, so that the queue fills.
+#[test]
+fn node_that_is_slower_than_a_burst_loses_no_message() {
+    let ([first, second], mut subscriber) = start_publishing_pair();
+    let (count, message) = (150, "x".repeat(1 << 20));
+    std::thread::scope(|scope| {
+        let publisher = scope.spawn(|| {
+            let client = &mut first.client();
+            (0..count).for_each(|_| _ = client.call(&["PUBLISH", "news", &message]));
+        });
+        while !publisher.is_finished() {
+            second.while_stopped(|| std::thread::sleep(Duration::from_millis(50)));
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    });
+    assert_eq!(dropped_messages(&first), 0);
+    (0..count).for_each(|_| _ = subscriber.read().expect("a message"));
 }
 
 const UNKNOWN_COMMAND_ERROR: &str = r"-ERR unknown command 'NOSUCH'";

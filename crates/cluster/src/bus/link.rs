@@ -2,6 +2,8 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,16 +11,18 @@ use std::time::Duration;
 use tokio::net::TcpSocket;
 use tokio::sync::mpsc::{Sender, UnboundedReceiver};
 use tokio::time::timeout;
+use tsubame_base::sys::os::limit_unsent_bytes;
 use tsubame_transport::stream::Stream;
 use tsubame_transport::tls::TlsContext;
 
 use super::Event;
 use super::auth::AuthError;
-use super::channel::{Channel, PolicyWatch, Reader, log_failure};
+use super::channel::{Channel, PolicyWatch, Reader, Writer, log_failure};
 use super::rpc::{self, RpcStream};
 use crate::handle::ClusterHandle;
 use crate::message::{DecodeError, FrameError, LIGHT_HEADER_LEN, Message, frame_len, peek_type};
 use crate::node::LinkId;
+use crate::state::{PUBLISH_OVERHEAD_BYTES, QueueState};
 
 /// Maximum message size on a link that is not yet associated with a node.
 const UNKNOWN_PEER_MESSAGE_MAX: usize = 1 << 20;
@@ -43,6 +47,10 @@ enum LinkError {
 /// A batch is written once it reaches this size, even if more messages are queued.
 const BATCH_BYTES: usize = 64 << 10;
 
+/// A link is stalled if it cannot write [`BATCH_BYTES`] for this long. That exceeds two TCP
+/// retransmissions. Publishers wait for a frozen node only if they fill its queue within this time.
+const STALL_TIME: Duration = Duration::from_secs(1);
+
 /// The outgoing messages of a connection. Heartbeats and votes (`urgent`) have priority over
 /// published messages (`bulk`), which may be produced faster than the peer reads them.
 pub(super) struct SendQueue {
@@ -65,23 +73,45 @@ impl Drop for SendQueue {
 }
 
 impl SendQueue {
-    /// Waits for messages and replaces the contents of `batch` with them. Returns `false` if the
-    /// queue is closed.
-    async fn next_batch(&mut self, batch: &mut Vec<u8>) -> bool {
+    /// Waits for messages and replaces the contents of `batch` with them. Returns how many are
+    /// published messages, or `None` if the queue is closed.
+    async fn next_batch(&mut self, batch: &mut Vec<u8>) -> Option<usize> {
         batch.clear();
-        let first = tokio::select! {
+        batch.shrink_to(4 * BATCH_BYTES);
+        let (first, mut bulk_count) = tokio::select! {
             biased;
-            message = self.urgent.recv() => message,
-            message = self.bulk.recv() => message,
+            message = self.urgent.recv() => (message?, 0),
+            message = self.bulk.recv() => (message?, 1),
         };
-        let Some(first) = first else { return false };
         batch.extend_from_slice(&first);
         while batch.len() < BATCH_BYTES {
-            let next = self.urgent.try_recv().or_else(|_| self.bulk.try_recv());
-            let Ok(message) = next else { break };
+            let bulk = |_| self.bulk.try_recv().inspect(|_| bulk_count += 1);
+            let Ok(message) = self.urgent.try_recv().or_else(bulk) else { break };
             batch.extend_from_slice(&message);
         }
-        true
+        Some(bulk_count)
+    }
+
+    /// Writes the messages until the queue is closed, and reports the progress in `state`.
+    async fn write_to(&mut self, writer: &mut Writer, state: &QueueState) -> io::Result<()> {
+        let mut batch = Vec::new();
+        while let Some(bulk_count) = self.next_batch(&mut batch).await {
+            state.bytes.fetch_sub(bulk_count * PUBLISH_OVERHEAD_BYTES, Ordering::Relaxed);
+            for chunk in batch.chunks(BATCH_BYTES) {
+                let mut write = pin!(writer.write_all(chunk));
+                if let Ok(written) = timeout(STALL_TIME, &mut write).await {
+                    written?;
+                } else {
+                    state.is_stalled.store(true, Ordering::Relaxed);
+                    self.handle.recheck_backpressure();
+                    write.await?;
+                    state.is_stalled.store(false, Ordering::Relaxed);
+                }
+                let queued_bytes = state.bytes.fetch_sub(chunk.len(), Ordering::Relaxed);
+                self.handle.record_drained(queued_bytes - chunk.len());
+            }
+        }
+        Ok(())
     }
 }
 
@@ -145,6 +175,8 @@ pub(super) async fn open_stream(target: &Target) -> io::Result<Stream> {
     let socket = socket.connect(address).await?;
     // Bus messages are small and latency-sensitive. A failure here is harmless.
     let _ = socket.set_nodelay(true);
+    // Without the limit, a node that reads slowly looks like one that is stalled.
+    let _ = limit_unsent_bytes(socket.as_fd(), 2 * BATCH_BYTES as u32);
     Stream::connect(socket, &target.ip, tls).await
 }
 
@@ -158,23 +190,26 @@ pub(super) async fn serve(
     mut send_queue: SendQueue,
 ) {
     let (peer, mut forbidden) = (channel.peer(), Box::pin(channel.wait_until_forbidden()));
-    let queued = handle.with(|cluster, _| cluster.queued_bytes(link)).unwrap_or_default();
+    let queue = handle.read(|cluster| Some(cluster.link(link)?.queue.clone())).unwrap_or_default();
     let (mut reader, mut writer) = channel.split();
     let write = async {
-        let mut batch = Vec::new();
-        while send_queue.next_batch(&mut batch).await {
-            let written = writer.write_all(&batch).await;
-            handle.record_drained(queued.fetch_sub(batch.len(), Ordering::Relaxed) - batch.len());
-            written.map_err(AuthError::Io)?;
-        }
+        send_queue.write_to(&mut writer, &queue).await.map_err(AuthError::Io)?;
         Err::<(), LinkError>(LinkError::Closed)
     };
     let read = async {
         if reader.strip_prefix(&rpc::MAGIC).await? {
             return Ok(());
         }
+        let mut unyielded_bytes = 0;
         loop {
+            // Reading alternates with delivering in short turns. Otherwise the sender would take a
+            // long turn of delivering for a stall.
+            if unyielded_bytes >= 4 * BATCH_BYTES {
+                unyielded_bytes = 0;
+                tokio::task::yield_now().await;
+            }
             let (len, message) = read_message(link, &mut reader, &handle).await?;
+            unyielded_bytes += len;
             let Some(message) = message else { continue };
             if events.send(Event::Message { link, len, message }).await.is_err() {
                 return Err::<(), LinkError>(LinkError::Closed);

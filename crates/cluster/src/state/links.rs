@@ -1,7 +1,7 @@
 //! Tracks bus connections, associates them with nodes and sends messages on them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::{Cluster, Output};
 use crate::message::{Message, MessageType};
@@ -23,12 +23,23 @@ pub struct Link {
     pub local_ip: String,
     /// The peer supports ping extensions.
     pub supports_extensions: bool,
-    /// Bytes queued for sending. The connection's task subtracts them when they are written.
-    pub queued_bytes: Arc<AtomicUsize>,
+    pub queue: Arc<QueueState>,
 }
 
-/// Publishers wait while more than this many bytes are queued on a link.
-pub const BACKPRESSURE_BYTES: usize = 4 << 20;
+/// The state of the send queue of a link, which the connection's task shares.
+#[derive(Debug, Default)]
+pub struct QueueState {
+    /// Bytes queued for sending. The task subtracts them when they are written.
+    pub bytes: AtomicUsize,
+    /// Set by the task while the peer reads nothing.
+    pub is_stalled: AtomicBool,
+}
+
+/// While more bytes are queued on a link, publishers wait or their messages are dropped.
+pub const QUEUED_BYTES_MAX: usize = 32 << 20;
+
+/// The memory that a queued published message needs besides its bytes.
+pub const PUBLISH_OVERHEAD_BYTES: usize = 48;
 
 /// The size reported for an empty send queue. It matches Valkey, appears in CLUSTER LINKS and
 /// counts towards `cluster-link-sendbuf-limit`.
@@ -37,7 +48,11 @@ const QUEUE_OVERHEAD_BYTES: usize = 48;
 impl Link {
     /// Returns the size of the send queue in bytes, including its overhead.
     pub fn buffered(&self) -> usize {
-        QUEUE_OVERHEAD_BYTES + self.queued_bytes.load(Ordering::Relaxed)
+        QUEUE_OVERHEAD_BYTES + self.queued_bytes()
+    }
+
+    pub fn queued_bytes(&self) -> usize {
+        self.queue.bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -53,7 +68,7 @@ impl Cluster {
             peer_ip,
             local_ip,
             supports_extensions: false,
-            queued_bytes: Arc::default(),
+            queue: Arc::default(),
         })
     }
 
@@ -99,13 +114,13 @@ impl Cluster {
 
     /// Returns the memory used by all links, including their queued output.
     pub fn links_memory_usage(&self) -> usize {
-        let waiting = self.links.values().map(|link| link.queued_bytes.load(Ordering::Relaxed));
-        waiting.map(|bytes| bytes + size_of::<Link>()).sum()
+        self.links.values().map(|link| link.queued_bytes() + size_of::<Link>()).sum()
     }
 
-    /// Returns the shared counter of queued bytes, for the task that writes them.
-    pub fn queued_bytes(&self, link: LinkId) -> Option<Arc<AtomicUsize>> {
-        self.links.get(&link).map(|link| link.queued_bytes.clone())
+    /// Returns the size of the longest send queue. Queues share their messages, so this is about
+    /// the memory of all of them.
+    pub fn longest_queue_bytes(&self) -> usize {
+        self.links.values().map(Link::queued_bytes).max().unwrap_or(0)
     }
 
     pub(super) fn insert_link(&mut self, link: Link) -> LinkId {
@@ -135,7 +150,7 @@ impl Cluster {
             peer_ip: address.ip.clone(),
             local_ip: String::new(),
             supports_extensions: false,
-            queued_bytes: Arc::default(),
+            queue: Arc::default(),
         });
         let node = self.node_mut(key);
         node.link = Some(link);
@@ -205,12 +220,13 @@ impl Cluster {
         let Some(state) = self.links.get(&link).filter(|link| link.connected) else {
             return;
         };
-        state.queued_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+        let is_bulk = matches!(kind, Some(MessageType::Publish | MessageType::PublishShard));
+        let overhead = if is_bulk { PUBLISH_OVERHEAD_BYTES } else { 0 };
+        state.queue.bytes.fetch_add(bytes.len() + overhead, Ordering::Relaxed);
         if let Some(kind) = kind {
             self.stats.sent[kind as usize] += 1;
         }
         self.stats.bytes_sent.add(kind, bytes.len());
-        let is_bulk = matches!(kind, Some(MessageType::Publish | MessageType::PublishShard));
         self.outputs.push(Output::Send { link, is_bulk, bytes: bytes.clone() });
     }
 

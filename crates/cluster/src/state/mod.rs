@@ -49,7 +49,7 @@ pub use authority::{Assignment, Authority};
 pub use cron::TICK;
 pub use election::{ReplState, Role};
 pub use health::DownReason;
-pub use links::{BACKPRESSURE_BYTES, Link};
+pub use links::{Link, PUBLISH_OVERHEAD_BYTES, QUEUED_BYTES_MAX, QueueState};
 pub use manual::FailoverMode;
 pub use stats::BusStats;
 

@@ -1,10 +1,13 @@
-//! Propagates pub/sub messages to other nodes, with backpressure.
+//! Propagates pub/sub messages to other nodes.
+//!
+//! When the queue of a link is full, publishers wait for a node that is still reading. The messages
+//! for any other node are dropped, so that it does not delay the healthy ones.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Cluster;
-use super::links::BACKPRESSURE_BYTES;
+use super::links::{Link, QUEUED_BYTES_MAX};
 use crate::message::{Body, Message, MessageType, NodeFlags};
 use crate::node::{LinkId, NodeKey};
 
@@ -27,7 +30,7 @@ impl Cluster {
         let mut light: Option<Arc<[u8]>> = None;
         let mut full: Option<Arc<[u8]>> = None;
         for (key, link, supports_light) in receivers {
-            if !self.admit_publish(key) {
+            if !self.admit_publish(key, link) {
                 continue;
             }
             let bytes = if supports_light {
@@ -40,48 +43,37 @@ impl Cluster {
             self.send_bytes(link, Some(kind), &bytes);
         }
     }
-    /// Returns `true` if a published message may be queued for a node. After a node timeout of
-    /// backpressure, its messages are dropped until the queue drains and it replies to a ping.
-    fn admit_publish(&mut self, key: NodeKey) -> bool {
-        let (now, timeout) = (self.now, self.settings.node_timeout);
-        let is_queue_full = self.is_queue_full(key);
-        let node = self.node_mut(key);
-        let Some(since) = node.backpressure_since.or(is_queue_full.then_some(now)) else {
-            return true;
-        };
-        node.backpressure_since = Some(since);
-        if !is_queue_full && node.pong_received > since {
-            node.backpressure_since = None;
-            if std::mem::take(&mut node.is_dropping_publishes) {
-                tracing::info!("Resuming delivery of published messages to node {node}");
-            }
-            return true;
-        }
-        let is_admitted = now.saturating_sub(since) < timeout;
-        if !is_admitted {
+
+    /// Returns `true` if a published message may be queued for a node, or else counts it.
+    fn admit_publish(&mut self, key: NodeKey, link: LinkId) -> bool {
+        let Some(link) = self.links.get(&link) else { return false };
+        let queued_bytes = link.queued_bytes();
+        if queued_bytes > QUEUED_BYTES_MAX && !self.is_reading(link) {
+            let node = self.node_mut(key);
             if !std::mem::replace(&mut node.is_dropping_publishes, true) {
-                tracing::warn!(
-                    "Dropping published messages for node {node}: it is reading too slowly"
-                );
+                tracing::warn!("Dropping published messages for node {node}: it is not reading");
             }
             self.stats.publish_dropped += 1;
+            return false;
         }
-        is_admitted
+        let node = self.node_mut(key);
+        if queued_bytes < QUEUED_BYTES_MAX / 2 && std::mem::take(&mut node.is_dropping_publishes) {
+            tracing::info!("Resuming delivery of published messages to node {node}");
+        }
+        true
     }
 
-    fn is_queue_full(&self, key: NodeKey) -> bool {
-        let link = self.node(key).link.and_then(|link| self.links.get(&link));
-        link.is_some_and(|link| link.queued_bytes.load(Ordering::Relaxed) > BACKPRESSURE_BYTES)
+    /// The kernel of a frozen node accepts a new connection and some data. A link therefore counts
+    /// only once the node has answered a ping on it.
+    fn is_reading(&self, link: &Link) -> bool {
+        let has_answered = link.node.is_some_and(|it| self.node(it).pong_received >= link.created);
+        has_answered && !link.queue.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// Returns `true` if publishers must wait. One slow node delays them for at most a node
-    /// timeout.
+    /// Returns `true` if publishers must wait.
     pub fn has_backpressure(&self) -> bool {
-        let (now, timeout) = (self.now, self.settings.node_timeout);
-        self.nodes().any(|(key, node)| {
-            let is_within_timeout = |since| now.saturating_sub(since) < timeout;
-            node.backpressure_since.is_some_and(is_within_timeout) && self.is_queue_full(key)
-        })
+        let mut outbound = self.links.values().filter(|link| !link.inbound);
+        outbound.any(|link| link.queued_bytes() > QUEUED_BYTES_MAX && self.is_reading(link))
     }
 
     /// Counts published messages that were still queued when their connection closed.

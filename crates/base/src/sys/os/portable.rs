@@ -88,6 +88,10 @@ pub fn abstract_socket_address(_name: &[u8]) -> io::Result<SocketAddr> {
     Err(unsupported())
 }
 
+pub fn limit_unsent_bytes(_socket: BorrowedFd<'_>, _bytes: u32) -> io::Result<()> {
+    Ok(())
+}
+
 /// Returns the resident pages of the allocator, which omit code and stacks. Without jemalloc it
 /// returns 0.
 pub fn resident_bytes() -> u64 {

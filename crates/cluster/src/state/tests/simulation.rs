@@ -420,8 +420,8 @@ impl Simulation {
     }
 
     fn send(&mut self, end: LinkEnd, bytes: &[u8]) {
-        if let Some(queued) = self.nodes[end.0].cluster.queued_bytes(end.1) {
-            queued.fetch_sub(bytes.len(), Ordering::Relaxed);
+        if let Some(link) = self.nodes[end.0].cluster.link(end.1) {
+            link.queue.bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
         }
         let Some(&other) = self.ends.get(&end) else {
             return;

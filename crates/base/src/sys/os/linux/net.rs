@@ -89,3 +89,9 @@ pub fn stop_listening(listener: BorrowedFd<'_>) -> io::Result<()> {
 pub fn abstract_socket_address(name: &[u8]) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(name)
 }
+
+/// Limits the data that a TCP socket holds without having sent it. The socket then becomes writable
+/// whenever the peer has read a little, and not only after megabytes.
+pub fn limit_unsent_bytes(socket: BorrowedFd<'_>, bytes: u32) -> io::Result<()> {
+    socket2::SockRef::from(&socket).set_tcp_notsent_lowat(bytes)
+}
