@@ -87,7 +87,8 @@ impl Tls {
     /// input is invalid.
     pub fn mutual(authorities_pem: &[u8], chain_pem: &[u8], key_pem: &[u8]) -> Result<Self> {
         let chain = parse_certificates(chain_pem)?;
-        let key = PrivateKeyDer::from_pem_slice(key_pem).map_err(tls_error)?;
+        let key =
+            PrivateKeyDer::from_pem_slice(&without_byte_order_marks(key_pem)).map_err(tls_error)?;
         let trusted = parse_certificates(authorities_pem)?;
         Self::new(root_store(&trusted)?, trusted, Some((chain, key)))
     }
@@ -154,12 +155,18 @@ fn root_store(trusted: &[CertificateDer<'_>]) -> Result<RootCertStore> {
 }
 
 fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
+    let pem = without_byte_order_marks(pem);
     let certs: Vec<_> =
-        CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(tls_error)?;
+        CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(tls_error)?;
     if certs.is_empty() {
         return Err(Error::Config("the PEM data contains no certificate".to_owned()));
     }
     Ok(certs)
+}
+
+/// A concatenation of files can have several.
+fn without_byte_order_marks(pem: &[u8]) -> Vec<u8> {
+    String::from_utf8_lossy(pem).replace('\u{feff}', "").into_bytes()
 }
 
 fn tls_error(error: impl fmt::Display) -> Error {

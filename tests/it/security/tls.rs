@@ -884,6 +884,52 @@ fn ciphers_must_match_the_key_type() {
 }
 
 #[test]
+fn byte_order_marks_are_ignored() {
+    let (ca, other_ca) = (TestCa::new(), TestCa::new());
+    for name in ["server.crt", "server.key", "ca.crt"] {
+        ca.write(name, &format!("\u{feff}{}", ca.read(name)));
+    }
+    ca.write("ca.crt", &format!("{}\u{feff}{}", ca.read("ca.crt"), other_ca.read("ca.crt")));
+    let server = ca.start(&[]);
+    assert!([&ca, &other_ca].iter().all(|ca| ca.accepts_client(server.port, "client")));
+    let [trusted, chain, key] = ["ca.crt", "server.crt", "server.key"].map(|name| ca.read(name));
+    let client = tsubame_client::Tls::mutual(trusted.as_bytes(), chain.as_bytes(), key.as_bytes());
+    assert!(client.is_ok());
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn encrypted_key_is_read_or_the_error_has_the_command_that_converts_it() {
+    let ca = TestCa::new();
+    let openssl = |args: &str| {
+        let mut openssl = std::process::Command::new(program("openssl"));
+        let output = openssl.args(args.split(' ')).current_dir(&ca.dir).output();
+        assert!(output.as_ref().is_ok_and(|it| it.status.success()), "{args}: {output:?}");
+    };
+    for (command, is_supported) in [
+        ("pkcs8 -topk8 -v2 des3", true),
+        ("pkcs8 -topk8 -v2 aes-128-cbc -v2prf hmacWithSHA1", true),
+        ("pkcs8 -topk8 -scrypt", true),
+        ("pkcs8 -topk8 -v2 camellia-128-cbc", false),
+        ("pkcs8 -topk8 -v1 PBE-SHA1-3DES", false),
+        ("ec -aes256", false),
+    ] {
+        openssl(&format!("{command} -in server.key -passout pass:secret -out encrypted.key"));
+        let mut key = ca.path("encrypted.key");
+        if !is_supported {
+            let error =
+                ca.startup_error(&["--tls-key-file", &key, "--tls-key-file-pass", "secret"]);
+            let args = error.split('`').find_map(|it| it.strip_prefix("openssl "));
+            let args = args.unwrap_or_else(|| panic!("{command}: {error}")).replace('\'', "");
+            openssl(&format!("{args} -passin pass:secret -passout pass:secret"));
+            key += ".pk8";
+        }
+        let server = ca.start(&["--tls-key-file", &key, "--tls-key-file-pass", "secret"]);
+        assert!(ca.accepts_client(server.port, "client"), "{command}");
+    }
+}
+
+#[test]
 #[ignore = "needs openssl"]
 fn unsupported_keys_and_signatures_are_reported() {
     let ca = TestCa::new();

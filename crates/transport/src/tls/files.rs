@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
+use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument, pkcs5};
 use rustls::CertificateError;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -61,21 +61,22 @@ fn file_error(path: &Path, reason: impl ToString) -> TlsError {
     TlsError::File { path: path.display().to_string(), reason: reason.to_string() }
 }
 
+/// Reads a PEM file without byte-order marks. A concatenation of files can have several.
+fn read_pem(path: &Path) -> Result<String, TlsError> {
+    let bytes = fs::read(path).map_err(|error| file_error(path, error))?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
+}
+
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let pem = fs::read(path).map_err(|error| file_error(path, error))?;
-    CertificateDer::pem_slice_iter(&pem)
+    CertificateDer::pem_slice_iter(read_pem(path)?.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|error| file_error(path, error))
 }
 
 fn read_key(path: &Path, password: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let pem = fs::read_to_string(path).map_err(|error| file_error(path, error))?;
+    let pem = read_pem(path)?;
     if pem.contains("Proc-Type: 4,ENCRYPTED") {
-        return Err(file_error(
-            path,
-            "legacy OpenSSL key encryption is not supported; convert the key with `openssl pkcs8 \
-             -topk8`",
-        ));
+        return Err(unsupported_encryption(path));
     }
     let Some(start) = pem.find("-----BEGIN ENCRYPTED PRIVATE KEY-----") else {
         return PrivateKeyDer::from_pem_slice(pem.as_bytes())
@@ -83,16 +84,28 @@ fn read_key(path: &Path, password: &[u8]) -> Result<PrivateKeyDer<'static>, TlsE
     };
     const END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
     let end = pem[start..].find(END).map_or(pem.len(), |at| start + at + END.len());
-    let unreadable = |error: pkcs8::Error| {
-        file_error(path, format!("failed to decrypt the private key: {error}"))
-    };
     let (_, document) =
         SecretDocument::from_pem(&pem[start..end]).map_err(|error| file_error(path, error))?;
-    let key = EncryptedPrivateKeyInfo::try_from(document.as_bytes())
-        .map_err(|error| file_error(path, error))?
-        .decrypt(password)
-        .map_err(unreadable)?;
+    let encrypted = EncryptedPrivateKeyInfo::try_from(document.as_bytes()).ok();
+    let encrypted = encrypted.filter(|key| key.encryption_algorithm.pbes2().is_some());
+    let key = encrypted.ok_or_else(|| unsupported_encryption(path))?.decrypt(password);
+    let key = key.map_err(|error| match error {
+        pkcs8::Error::EncryptedPrivateKey(pkcs5::Error::UnsupportedAlgorithm { .. }) => {
+            unsupported_encryption(path)
+        }
+        _ => file_error(path, "failed to decrypt the private key: the passphrase is wrong"),
+    })?;
     Ok(PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into())
+}
+
+fn unsupported_encryption(path: &Path) -> TlsError {
+    let quoted = path.display().to_string().replace('\'', r"'\''");
+    let reason = format!(
+        "the encryption of the private key is not supported; convert the key with `openssl pkcs8 \
+         -topk8 -v2 aes-256-cbc -in '{quoted}' -out '{quoted}.pk8'` (for DES, RC2 or RC4, OpenSSL \
+         3 also needs -provider legacy -provider default)"
+    );
+    file_error(path, reason)
 }
 
 /// Reads the trusted CA certificates from `tls-ca-cert-file` and `tls-ca-cert-dir`.
