@@ -1,6 +1,7 @@
 //! Async sockets for the Tokio threads: replication, migration, the cluster bus and the admin port.
 
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
 use super::socket::Socket;
-use crate::tls::{RECEIVED_BYTES_MAX, Session, TlsContext, Transport};
+use crate::tls::{RECEIVED_BYTES_MAX, Session, TlsContext, Transport, log_refusal};
 
 /// A connected socket, with or without TLS. Writes are not cancellation-safe: after a cancelled
 /// write, the connection must be dropped.
@@ -124,6 +125,8 @@ impl TlsStream {
 
     /// Completes the TLS handshake.
     async fn handshake(mut self) -> io::Result<Stream> {
+        // The address is unavailable once the peer has reset the connection.
+        let peer = self.tcp.peer_addr();
         loop {
             let Self { tcp, session, decrypted, .. } = &mut self;
             let on_data = |part: &[u8]| decrypted.extend_from_slice(part);
@@ -131,7 +134,11 @@ impl TlsStream {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    let listener = session.is_incoming().then(|| format_address(tcp.local_addr()));
+                    log_refusal(&error, &format_address(peer), listener.as_deref());
+                    return Err(error);
+                }
             }
             if !session.is_handshake_pending() {
                 return Ok(Stream::Tls(Box::new(self)));
@@ -184,6 +191,10 @@ impl TlsStream {
             }
         }
     }
+}
+
+fn format_address(address: io::Result<SocketAddr>) -> String {
+    address.map_or_else(|_| "an unknown address".to_owned(), |address| address.to_string())
 }
 
 /// Copies as much of `bytes` into `buffer` as fits. Returns the number of bytes copied.

@@ -4,7 +4,7 @@
 use tsubame_acl::{Credential, DenialContext, DenialEvent, DenialKind};
 use tsubame_base::sys::os::Ready;
 use tsubame_transport::socket::Socket;
-use tsubame_transport::tls::user_names;
+use tsubame_transport::tls::{log_refusal, user_names};
 
 use super::accept::protected_mode_reply;
 use super::{ConnState, EventLoop};
@@ -48,6 +48,7 @@ impl EventLoop {
             Ok(true) => {}
             Ok(false) => return conn.state = ConnState::Handshaking { is_queued: false },
             Err(error) => {
+                log_refusal(&error, &conn.client.info.addr, Some(&conn.client.info.laddr));
                 tracing::debug!(
                     "Error accepting a client connection: {error} (addr={})",
                     conn.client.info.addr

@@ -884,6 +884,25 @@ fn ciphers_must_match_the_key_type() {
 }
 
 #[test]
+fn refused_certificates_are_logged_on_every_port_and_link_with_a_rate_limit() {
+    let (ca, other_ca, admin_port) = (TestCa::new(), TestCa::new(), free_port());
+    let admin = ["--admin-port", &admin_port.to_string(), "--admin-tls", "yes"];
+    let cluster = ["--cluster-enabled", "yes", "--tls-cluster", "yes"];
+    let TlsServer { server, port } = ca.start(&[&admin[..], &cluster].concat());
+    let refusal = |port: u16| format!("to 127.0.0.1:{port} failed: invalid peer certificate");
+    let started = std::time::Instant::now();
+    for port in [port, admin_port, port + 10_000] {
+        (0..20).for_each(|_| assert!(!other_ca.accepts_client(port, "client")));
+        wait_until("the refusal is logged", || server.log().contains(&refusal(port)));
+        let count = server.log().matches(&refusal(port)).count() as u64;
+        assert!(count <= 1 + started.elapsed().as_secs() / 10, "{}", server.log());
+    }
+    let stranger = other_ca.start(&cluster);
+    call(&mut server.client(), &format!("CLUSTER MEET 127.0.0.1 {}", stranger.port));
+    wait_until("the link logs it", || server.log().contains(&refusal(stranger.port + 10_000)));
+}
+
+#[test]
 fn byte_order_marks_are_ignored() {
     let (ca, other_ca) = (TestCa::new(), TestCa::new());
     for name in ["server.crt", "server.key", "ca.crt"] {

@@ -7,6 +7,7 @@
 mod certificate;
 mod ciphers;
 mod files;
+mod refusal;
 mod session;
 mod session_cache;
 mod verifier;
@@ -29,6 +30,7 @@ use self::verifier::{CertVerifier, ClientVerifier, ServerVerifier};
 use tsubame_config::{Config, TlsAuthClients, TlsAuthClientsUser};
 
 pub use certificate::CertInfo;
+pub use refusal::log_refusal;
 pub use session::{RECEIVED_BYTES_MAX, RECORD_BYTES_MAX, SESSION_BYTES, Session, Transport};
 
 /// The algorithms that ring supports, for error messages about other keys and certificates.

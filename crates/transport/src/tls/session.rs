@@ -172,6 +172,11 @@ impl Session {
         self.is_handshaking() || self.encrypted_len == 0 && self.has_unsent()
     }
 
+    /// Returns `true` for the server end.
+    pub fn is_incoming(&self) -> bool {
+        matches!(self.side, Side::Server(_))
+    }
+
     /// Returns `true` if ciphertext is waiting for the socket to become writable.
     pub fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
