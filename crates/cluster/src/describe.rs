@@ -2,6 +2,7 @@
 //! commands encode it as RESP.
 
 use std::fmt::Write;
+use std::net::IpAddr;
 
 use tsubame_base::CompactSort;
 
@@ -13,25 +14,48 @@ use super::settings::{EndpointType, Millis};
 use super::slot_map::{AddressKind, Endpoint, is_visible};
 use super::state::Cluster;
 
+/// The client that a reply is for.
+#[derive(Debug, Clone, Copy)]
+pub struct Viewer {
+    pub kind: AddressKind,
+    /// The address that the client has connected to, unless it uses a Unix socket.
+    pub local_ip: Option<IpAddr>,
+}
+
+impl Viewer {
+    /// A node learns its own address from the first node that contacts it. Some clients cannot use
+    /// the empty host that Valkey reports until then.
+    fn endpoint(self, node: &Node) -> Endpoint {
+        let mut endpoint = Endpoint::from_node(node);
+        if let Some(ip) = self.local_ip
+            && endpoint.ip.is_empty()
+            && node.has_flag(NodeFlags::MYSELF)
+        {
+            endpoint.ip = ip.to_string();
+        }
+        endpoint
+    }
+}
+
 /// Returns the text of CLUSTER NODES, one line per node.
-pub fn nodes(cluster: &Cluster, address_kind: AddressKind) -> String {
+pub fn nodes(cluster: &Cluster, viewer: Viewer) -> String {
     let mut out = String::new();
     for (key, _) in cluster.nodes() {
-        out.push_str(&node_line(cluster, key, address_kind));
+        out.push_str(&node_line(cluster, key, viewer));
         out.push('\n');
     }
     out
 }
 
 /// Returns one line of CLUSTER NODES or CLUSTER REPLICAS, without the trailing newline.
-pub fn node_line(cluster: &Cluster, key: NodeKey, address_kind: AddressKind) -> String {
+pub fn node_line(cluster: &Cluster, key: NodeKey, viewer: Viewer) -> String {
     let node = cluster.node(key);
-    let endpoint = Endpoint::from_node(node);
+    let endpoint = viewer.endpoint(node);
     let mut out = format!(
         "{} {}:{}@{}",
         node.id,
-        endpoint.ip(address_kind),
-        endpoint.port(address_kind),
+        endpoint.ip(viewer.kind),
+        endpoint.port(viewer.kind),
         node.address.bus_port
     );
     if !endpoint.hostname().is_empty() {
@@ -144,7 +168,7 @@ pub struct SlotNode {
 }
 
 /// Returns the nodes of each shard that owns slots, primary first, for CLUSTER SLOTS.
-pub fn slot_shards(cluster: &Cluster, address_kind: AddressKind) -> Vec<Vec<SlotNode>> {
+pub fn slot_shards(cluster: &Cluster, viewer: Viewer) -> Vec<Vec<SlotNode>> {
     let nodes_of = |(key, node): (NodeKey, &Node)| {
         // Omit failed replicas and those that have not synchronized yet: they cannot serve reads.
         let available = |key: &&NodeKey| {
@@ -152,7 +176,7 @@ pub fn slot_shards(cluster: &Cluster, address_kind: AddressKind) -> Vec<Vec<Slot
         };
         let nodes = std::iter::once(&key).chain(node.replicas.iter().filter(available));
         nodes
-            .map(|key| slot_node(cluster.node(*key), cluster.preferred_endpoint(), address_kind))
+            .map(|key| slot_node(cluster.node(*key), cluster.preferred_endpoint(), viewer))
             .collect()
     };
     slot_owners(cluster).map(nodes_of).collect()
@@ -172,11 +196,11 @@ fn slot_owners(cluster: &Cluster) -> impl Iterator<Item = (NodeKey, &Node)> {
     cluster.nodes().filter(|(_, node)| !node.slots.is_empty())
 }
 
-fn slot_node(node: &Node, preferred: EndpointType, address_kind: AddressKind) -> SlotNode {
-    let endpoint = Endpoint::from_node(node);
+fn slot_node(node: &Node, preferred: EndpointType, viewer: Viewer) -> SlotNode {
+    let endpoint = viewer.endpoint(node);
     let mut metadata = Vec::new();
     if preferred != EndpointType::Ip {
-        metadata.push(("ip", endpoint.ip(address_kind).to_owned()));
+        metadata.push(("ip", endpoint.ip(viewer.kind).to_owned()));
     }
     if preferred != EndpointType::Hostname && !endpoint.hostname().is_empty() {
         metadata.push(("hostname", endpoint.hostname().to_owned()));
@@ -186,9 +210,9 @@ fn slot_node(node: &Node, preferred: EndpointType, address_kind: AddressKind) ->
     }
     let host = match preferred {
         EndpointType::Unknown => None,
-        _ => Some(endpoint.host(address_kind, preferred).to_owned()),
+        _ => Some(endpoint.host(viewer.kind, preferred).to_owned()),
     };
-    SlotNode { host, port: endpoint.port(address_kind), id: node.id, metadata }
+    SlotNode { host, port: endpoint.port(viewer.kind), id: node.id, metadata }
 }
 
 /// A shard in CLUSTER SHARDS.
@@ -215,7 +239,7 @@ pub struct ShardNode {
 }
 
 /// Returns the shards for CLUSTER SHARDS, in the order in which they were discovered.
-pub fn shards(cluster: &Cluster, address_kind: AddressKind) -> Vec<Shard> {
+pub fn shards(cluster: &Cluster, viewer: Viewer) -> Vec<Shard> {
     let mut shards: Vec<Shard> = Vec::new();
     for (key, node) in cluster.nodes().filter(|(_, node)| is_visible(node)) {
         let index = shards.iter().position(|shard| shard.id == node.shard).unwrap_or_else(|| {
@@ -226,17 +250,17 @@ pub fn shards(cluster: &Cluster, address_kind: AddressKind) -> Vec<Shard> {
         if shard.slots.is_empty() {
             shard.slots = node.slots.ranges();
         }
-        shard.nodes.push(shard_node(cluster, key, address_kind));
+        shard.nodes.push(shard_node(cluster, key, viewer));
     }
     shards
 }
 
-fn shard_node(cluster: &Cluster, key: NodeKey, address_kind: AddressKind) -> ShardNode {
+fn shard_node(cluster: &Cluster, key: NodeKey, viewer: Viewer) -> ShardNode {
     let node = cluster.node(key);
-    let endpoint = Endpoint::from_node(node);
+    let endpoint = viewer.endpoint(node);
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let port = |real: u16, tls: bool| {
-        (real != 0).then(|| endpoint.port(AddressKind { tls, ..address_kind }))
+        (real != 0).then(|| endpoint.port(AddressKind { tls, ..viewer.kind }))
     };
     let offset = cluster.repl_offset_of(key);
     let health = if node.has_flag(NodeFlags::FAIL) {
@@ -250,8 +274,8 @@ fn shard_node(cluster: &Cluster, key: NodeKey, address_kind: AddressKind) -> Sha
         id: node.id,
         port: port(node.address.port, false),
         tls_port: port(node.address.tls_port, true),
-        ip: endpoint.ip(address_kind).to_owned(),
-        endpoint: endpoint.host(address_kind, cluster.preferred_endpoint()).to_owned(),
+        ip: endpoint.ip(viewer.kind).to_owned(),
+        endpoint: endpoint.host(viewer.kind, cluster.preferred_endpoint()).to_owned(),
         hostname: text(endpoint.hostname()),
         role: if node.is_replica() { "replica" } else { "master" },
         replication_offset: offset,

@@ -25,7 +25,7 @@ pub struct AddressKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     pub id: NodeId,
-    ip: String,
+    pub(crate) ip: String,
     port: u16,
     tls_port: u16,
     announce: ClientAnnounce,

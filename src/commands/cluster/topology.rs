@@ -1,8 +1,10 @@
 //! CLUSTER subcommands that report the topology and state of the cluster.
 
+use std::net::SocketAddr;
+
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_cluster::describe;
-use tsubame_cluster::describe::{LinkInfo, Shard, ShardNode};
+use tsubame_cluster::describe::{LinkInfo, Shard, ShardNode, Viewer};
 use tsubame_cluster::state::AdminError;
 
 use super::{cluster, cluster_or_group};
@@ -161,6 +163,11 @@ pub(super) static CLUSTER_HELP: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
+fn viewer(cx: &Cx<'_>) -> Viewer {
+    let local = cx.client.info.laddr.parse::<SocketAddr>().ok();
+    Viewer { kind: cx.client.address_kind(), local_ip: local.map(|it| it.ip().to_canonical()) }
+}
+
 fn info(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let text = super::info_text(cx.server, cluster_or_group(cx.server)?);
     cx.reply.verbatim("txt", text.as_bytes());
@@ -173,8 +180,8 @@ fn nodes(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn members(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let kind = cx.client.address_kind();
-    let text = cluster_or_group(cx.server)?.with(|cluster, _| describe::nodes(cluster, kind));
+    let viewer = viewer(cx);
+    let text = cluster_or_group(cx.server)?.with(|cluster, _| describe::nodes(cluster, viewer));
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
@@ -192,11 +199,11 @@ fn my_shard_id(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn replicas(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let kind = cx.client.address_kind();
+    let viewer = viewer(cx);
     let lines = cluster(cx.server)?.with(|cluster, _| {
         let replicas = cluster.replicas_of(args.at(2))?.iter();
         let lines: Vec<String> =
-            replicas.map(|key| describe::node_line(cluster, *key, kind)).collect();
+            replicas.map(|key| describe::node_line(cluster, *key, viewer)).collect();
         Ok::<_, AdminError>(lines)
     })?;
     cx.reply.array(lines.len());
@@ -207,10 +214,10 @@ fn replicas(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let (kind, protocol) = (cx.client.address_kind(), cx.reply.version());
+    let (viewer, protocol) = (viewer(cx), cx.reply.version());
     let cache = &cx.server.service::<SlotsReplyCache>();
     let reply = cluster(cx.server)?.with(|cluster, _| {
-        let shards = describe::slot_shards(cluster, kind);
+        let shards = describe::slot_shards(cluster, viewer);
         cache.get(cluster, protocol, shards)
     });
     cx.reply.shared_raw(&reply);
@@ -218,8 +225,8 @@ fn slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn shards(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let kind = cx.client.address_kind();
-    let shards = cluster(cx.server)?.with(|cluster, _| describe::shards(cluster, kind));
+    let viewer = viewer(cx);
+    let shards = cluster(cx.server)?.with(|cluster, _| describe::shards(cluster, viewer));
     cx.reply.array(shards.len());
     // Only Valkey reports the ID of a shard here.
     let has_id = !cx.identity().is_redis();

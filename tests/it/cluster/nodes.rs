@@ -88,6 +88,24 @@ fn cluster_forms_with_a_node_timeout_of_one_millisecond() {
     wait_until("a write is accepted", || call_node(&second, "SET foo bar") == "+OK");
 }
 
+/// ioredis cannot connect to an empty host.
+#[test]
+fn lone_node_reports_the_address_that_the_client_connected_to() {
+    let node = start_cluster_node();
+    form_cluster(&[&node]);
+    let replies =
+        || ["SLOTS", "SHARDS", "NODES"].map(|it| call_node(&node, &format!("CLUSTER {it}")));
+    let check = |ip: &str| {
+        let [slots, shards, nodes] = replies();
+        assert!(slots.starts_with(&format!("[[:0, :16383, [\"{ip}\", ")), "{slots}");
+        assert!(shards.contains(&format!(r#""ip", "{ip}", "endpoint", "{ip}""#)), "{shards}");
+        assert!(nodes.contains(&format!(" {ip}:{}@", node.port)), "{nodes}");
+    };
+    check("127.0.0.1");
+    assert_eq!(call_node(&node, "CONFIG SET cluster-announce-ip 10.1.2.3"), "+OK");
+    check("10.1.2.3");
+}
+
 /// `foo` is in slot 12182, which belongs to the last node in a cluster of two or three.
 #[test]
 fn three_nodes_converge_and_redirect_clients() {

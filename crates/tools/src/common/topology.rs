@@ -121,8 +121,13 @@ impl Member {
                 Info::parse(&node.call::<String>("INFO", &["default", "tiered", "backup"]).await?);
         }
         member.zone = member.info.text("availability_zone").to_owned();
-        // A node learns its address from the first node that contacts it.
-        if member.ip.is_empty() {
+        // A node learns its address from the first node that contacts it. Until then it reports
+        // none, or its end of this connection, which other nodes may not reach behind NAT.
+        let is_local_end = view.members.len() == 1 && member.ip != node.peer.ip().to_string() && {
+            let client = node.call::<String>("CLIENT", &["INFO"]).await.unwrap_or_default();
+            client.replace(['[', ']'], "").contains(&format!(" laddr={}:", member.ip))
+        };
+        if member.ip.is_empty() || is_local_end {
             member.ip = node.peer.ip().to_string();
         }
         member.address.clone_from(&node.address);
