@@ -1,5 +1,5 @@
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -55,21 +55,8 @@ fn new_set(dimensions: usize, quantization: Quantization, m: usize) -> VectorSet
     VectorSet::new(Settings { dimensions, quantization, m }, None)
 }
 
-/// Checks the invariants of the graph.
 fn check_graph(set: &VectorSet) {
-    let graph = &set.graph;
-    assert!((0..graph.len()).all(|id| graph.level(id) <= set.max_level()));
-    for layer in (0..=set.max_level()).filter(|_| !set.is_empty()) {
-        let members = BTreeSet::from_iter((0..graph.len()).filter(|id| graph.level(*id) >= layer));
-        for &id in &members {
-            let links = graph.links(id, layer);
-            assert_eq!(BTreeSet::from_iter(links).len(), links.len());
-            assert!(links.iter().all(|it| *it != id && graph.links(*it, layer).contains(&id)));
-        }
-        let successor = |id: &Id| graph.links(*id, layer).iter().take(2).next_back().copied();
-        let ring = std::iter::successors(Some(graph.entry), successor).take(members.len());
-        assert_eq!(BTreeSet::from_iter(ring), members);
-    }
+    set.graph.assert_invariants();
 }
 
 /// Returns vectors around 20 centers.
@@ -178,6 +165,33 @@ proptest! {
         }
     }
 
+    /// The vectors are random, equal, nearly equal, parallel, zero, tiny, huge or not finite.
+    #[test]
+    fn invariants_hold_for_awkward_vectors(seed: u64, dimensions in 1..70usize, kind in 0..3usize) {
+        let mut set = new_set(dimensions, QUANTIZATIONS[kind], 4);
+        let rng = &mut StdRng::seed_from_u64(seed);
+        for removals in [0.1, 0.9] {
+            for _ in 0..200 {
+                let name = [rng.random_range(0..100u8)];
+                let pattern = if rng.random() { rng.random_range(0..4) } else { rng.random() };
+                let pattern = &mut StdRng::seed_from_u64(pattern);
+                let factors = [0.0, 1e-42, 1e38, 0.3, f32::INFINITY];
+                let factor = factors.get(rng.random_range(0..15)).copied().unwrap_or(1.0);
+                let component = |_| factor * pattern.random_range(-1f32..1.0);
+                let mut vector = Vec::from_iter((0..dimensions).map(component));
+                vector[0] += [0.0, 0.0, 1e-6, 1e-2][rng.random_range(0..4)];
+                match rng.random_bool(removals) {
+                    true => set.remove(&name),
+                    false => set.insert(&name, &vector, 8),
+                };
+                check_graph(&set);
+            }
+            if !set.is_empty() {
+                check_graph(&load(&save(&set))?);
+            }
+        }
+    }
+
     /// A replica loads a snapshot and then applies the same commands as its primary.
     #[test]
     fn copies_are_independent_and_develop_alike(before in changes(), after in changes(), kind in 0..3usize) {
@@ -235,15 +249,29 @@ fn graph_items(elements: &[&[&[u64]]]) -> Vec<Saved> {
 }
 
 #[test]
-fn invalid_links_are_rejected() {
+fn invalid_elements_are_rejected() {
     let fault = |elements: &[&[&[u64]]]| load(&graph_items(elements)).expect_err("it is invalid").0;
-    assert!(fault(&[&[&[1]], &[&[]]]).contains("not mutual"));
-    assert!(fault(&[&[&[0]]]).contains("not mutual"));
-    assert!(fault(&[&[&[1], &[1]], &[&[0]]]).contains("not mutual"));
-    assert!(fault(&[&[&[1, 1]], &[&[0, 0]]]).contains("duplicate link"));
     assert!(fault(&[&[&[7]]]).contains("missing element"));
     assert!(fault(&[&[&[][..]; 18]]).contains("invalid level"));
     assert!(fault(&[]).contains("invalid size"));
+}
+
+#[test]
+fn self_links_duplicate_links_and_one_way_links_are_dropped() {
+    let check = |elements: &[&[&[u64]]]| {
+        let mut set = load(&graph_items(elements)).expect("the elements are valid");
+        assert_eq!(set.len(), elements.len());
+        for id in 0..elements.len() {
+            check_graph(&set);
+            assert!(set.remove(&[id as u8]));
+        }
+    };
+    check(&[&[&[1]], &[&[]]]);
+    check(&[&[&[0]]]);
+    check(&[&[&[0, 0], &[0, 0]]]);
+    check(&[&[&[1], &[1]], &[&[0]]]);
+    check(&[&[&[1, 1]], &[&[0, 0]]]);
+    check(&[&[&[3, 1, 0, 0, 2]], &[&[0, 2, 3, 3]], &[&[1, 3]], &[&[2, 0, 1]]]);
 }
 
 #[test]
@@ -301,6 +329,16 @@ fn equal_vectors_are_reachable_and_do_not_hide_others() {
     let found = search(&set, &vectors[3], &Query { count: 600, ..QUERY });
     assert_eq!(found.iter().filter(|it| it.element.name().ends_with(b"3")).count(), 600);
     assert_recall(&set, QUERY);
+}
+
+/// The test suite of redis-py expects that of binary vectors whose components are all positive.
+#[test]
+fn equal_vectors_give_the_graph_the_same_height_as_others() {
+    let [mut equal, mut distinct] = [(); 2].map(|()| new_set(24, Quantization::Binary, 8));
+    fill(&mut equal, "elem", &vec![vec![1.0; 24]; 100]);
+    fill(&mut distinct, "elem", &clustered(100, 0));
+    check_graph(&equal);
+    assert!(equal.max_level() > 0 && equal.max_level() == distinct.max_level());
 }
 
 #[test]

@@ -884,6 +884,71 @@ fn ciphers_must_match_the_key_type() {
 }
 
 #[test]
+fn refused_certificates_are_logged_on_every_port_and_link_with_a_rate_limit() {
+    let (ca, other_ca, admin_port) = (TestCa::new(), TestCa::new(), free_port());
+    let admin = ["--admin-port", &admin_port.to_string(), "--admin-tls", "yes"];
+    let cluster = ["--cluster-enabled", "yes", "--tls-cluster", "yes"];
+    let TlsServer { server, port } = ca.start(&[&admin[..], &cluster].concat());
+    let refusal = |port: u16| format!("to 127.0.0.1:{port} failed: invalid peer certificate");
+    let started = std::time::Instant::now();
+    for port in [port, admin_port, port + 10_000] {
+        (0..20).for_each(|_| assert!(!other_ca.accepts_client(port, "client")));
+        wait_until("the refusal is logged", || server.log().contains(&refusal(port)));
+        let count = server.log().matches(&refusal(port)).count() as u64;
+        assert!(count <= 1 + started.elapsed().as_secs() / 10, "{}", server.log());
+    }
+    let stranger = other_ca.start(&cluster);
+    call(&mut server.client(), &format!("CLUSTER MEET 127.0.0.1 {}", stranger.port));
+    wait_until("the link logs it", || server.log().contains(&refusal(stranger.port + 10_000)));
+}
+
+#[test]
+fn byte_order_marks_are_ignored() {
+    let (ca, other_ca) = (TestCa::new(), TestCa::new());
+    for name in ["server.crt", "server.key", "ca.crt"] {
+        ca.write(name, &format!("\u{feff}{}", ca.read(name)));
+    }
+    ca.write("ca.crt", &format!("{}\u{feff}{}", ca.read("ca.crt"), other_ca.read("ca.crt")));
+    let server = ca.start(&[]);
+    assert!([&ca, &other_ca].iter().all(|ca| ca.accepts_client(server.port, "client")));
+    let [trusted, chain, key] = ["ca.crt", "server.crt", "server.key"].map(|name| ca.read(name));
+    let client = tsubame_client::Tls::mutual(trusted.as_bytes(), chain.as_bytes(), key.as_bytes());
+    assert!(client.is_ok());
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn encrypted_key_is_read_or_the_error_has_the_command_that_converts_it() {
+    let ca = TestCa::new();
+    let openssl = |args: &str| {
+        let mut openssl = std::process::Command::new(program("openssl"));
+        let output = openssl.args(args.split(' ')).current_dir(&ca.dir).output();
+        assert!(output.as_ref().is_ok_and(|it| it.status.success()), "{args}: {output:?}");
+    };
+    for (command, is_supported) in [
+        ("pkcs8 -topk8 -v2 des3", true),
+        ("pkcs8 -topk8 -v2 aes-128-cbc -v2prf hmacWithSHA1", true),
+        ("pkcs8 -topk8 -scrypt", true),
+        ("pkcs8 -topk8 -v2 camellia-128-cbc", false),
+        ("pkcs8 -topk8 -v1 PBE-SHA1-3DES", false),
+        ("ec -aes256", false),
+    ] {
+        openssl(&format!("{command} -in server.key -passout pass:secret -out encrypted.key"));
+        let mut key = ca.path("encrypted.key");
+        if !is_supported {
+            let error =
+                ca.startup_error(&["--tls-key-file", &key, "--tls-key-file-pass", "secret"]);
+            let args = error.split('`').find_map(|it| it.strip_prefix("openssl "));
+            let args = args.unwrap_or_else(|| panic!("{command}: {error}")).replace('\'', "");
+            openssl(&format!("{args} -passin pass:secret -passout pass:secret"));
+            key += ".pk8";
+        }
+        let server = ca.start(&["--tls-key-file", &key, "--tls-key-file-pass", "secret"]);
+        assert!(ca.accepts_client(server.port, "client"), "{command}");
+    }
+}
+
+#[test]
 #[ignore = "needs openssl"]
 fn unsupported_keys_and_signatures_are_reported() {
     let ca = TestCa::new();
