@@ -83,3 +83,21 @@ pub fn run_fast(
     }
     Some(start.wrapping_add(ticks))
 }
+
+/// Runs a `PUBLISH` that needs no admission checks. `start` is the current tick. Returns the tick
+/// at which it ended. The caller must commit.
+#[inline]
+pub fn run_publish(
+    executor: &mut Executor,
+    client: &mut Client,
+    command: &'static Command,
+    args: &Args<'_>,
+    out: &mut Vec<u8>,
+    start: u64,
+) -> u64 {
+    let Run::Local(handler) = command.spec.run else { unreachable!("PUBLISH needs no locks") };
+    let reply_start = out.len();
+    let mut call = Call::new(executor, client, command, args, out, Origin::Client);
+    let (result, _) = call.execute(handler);
+    start.wrapping_add(call.record(result, start, reply_start))
+}

@@ -38,7 +38,7 @@ pub use admission::Restrictions;
 pub use admission::redirect::blocked_client_redirect;
 pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;
-pub use fast::{FastCommand, check_fast_path, run_fast};
+pub use fast::{FastCommand, check_fast_path, run_fast, run_publish};
 pub use indexer::{
     apply_index_reset, flushed_slots, forget_indexes, propagate_index_flush, replace_indexes,
     wake_indexer,

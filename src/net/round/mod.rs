@@ -3,12 +3,13 @@
 //!
 //! After parsing ([`requests`]), a request takes one of three paths:
 //!
-//! - Single-key commands run in prefetched groups ([`window`]).
+//! - Single-key commands run in prefetched groups ([`window`]). So do [`publishes`].
 //! - Scripts, `EXEC` and expensive commands are returned to the event loop ([`transaction`]).
 //! - All other commands take the general dispatch path.
 //!
 //! The [`replies`] of a connection are sent with one system call.
 
+mod publishes;
 mod replies;
 mod requests;
 mod transaction;
@@ -168,6 +169,10 @@ impl Round {
                 self.next_request += self.run_window(executor, conns, self.next_request, count);
             } else if self.needs_fiber(conns, request) {
                 return Some(self.take_transaction(executor, conns, outcomes));
+            } else if self.has_pubsub_commands()
+                && let published @ 1.. = self.run_publishes(executor, conns, self.next_request)
+            {
+                self.next_request += published;
             } else {
                 self.run_single(executor, conns, self.next_request);
                 self.next_request += 1;

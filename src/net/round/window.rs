@@ -18,7 +18,7 @@ use crate::server::command::Group;
 use crate::session::ClientFlags;
 
 /// Maximum number of commands in a window. Longer windows bring no further gain.
-const WINDOW_MAX: usize = u32::BITS as usize;
+pub(super) const WINDOW_MAX: usize = u32::BITS as usize;
 
 /// The same limit with several workers. A window holds all its latches at once, and the probability
 /// of a conflict between two workers grows with the square of its length.
