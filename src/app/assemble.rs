@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use mio::{Poll, Registry, Waker};
 use tsubame_acl::Users;
 use tsubame_base::shard::{Barrier, EXECUTORS_PER_WORKER};
-use tsubame_base::sys::LazyFree;
+use tsubame_base::sys::{LazyFree, share_retained_capacity};
 use tsubame_cluster::ClusterHandle;
 use tsubame_config::Config;
 use tsubame_scripting::Scripting;
@@ -51,6 +51,7 @@ pub(super) struct Parts {
 pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
     let Parts { config, commands, cluster, tiering, tls, users } = parts;
     let threads = polls.len();
+    share_retained_capacity(threads);
     let registries = || polls.iter().map(Poll::registry);
     let mailbox = |registry| Waker::new(registry, EventLoop::wake_token()).map(WorkerMailbox::new);
     let is_cluster = config.cluster_enabled.get();

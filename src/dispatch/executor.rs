@@ -14,6 +14,7 @@ use tsubame_storage::keyspace::{
     Effects, KeyHint, Keyspace, ShardData, Store, VolatileCounts, WatchFlag,
 };
 use tsubame_storage::stats::{HotKeySampler, WorkerStats};
+use tsubame_transport::tls;
 
 use super::commit::LogState;
 use super::locking::Locking;
@@ -192,6 +193,7 @@ impl Executor {
             check.visit(&mut self.buffers.script_keys);
             self.effects.check_capacity(check);
         });
+        tls::check_thread_buffers(check);
     }
 
     /// Returns the current time in *ticks*, the raw unit of the monotonic clock that measures

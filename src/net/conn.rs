@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use rustix::buffer::spare_capacity;
 use tsubame_base::protocol::{PartialRequest, RequestLimits};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
-use tsubame_base::sys::lazy_free;
+use tsubame_base::sys::{lazy_free, scratch};
 use tsubame_transport::socket::Socket;
 use tsubame_transport::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
 
@@ -344,22 +344,30 @@ impl Conn {
         lazy_free::free_buffer(buffer);
     }
 
-    /// Receives into `buffer`. Returns the number of bytes, or 0 at EOF.
+    /// Receives at most `max` bytes into a scratch buffer at `start`. Returns the number of bytes,
+    /// or 0 at EOF.
     #[inline]
-    pub(super) fn read_into(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+    pub(super) fn read_into(
+        &mut self,
+        buffer: &mut Vec<u8>,
+        start: usize,
+        max: usize,
+    ) -> io::Result<usize> {
         if let Socket::Tls(socket) = &mut self.socket {
-            let mut end = 0;
-            let received_bytes = socket.receive(buffer.len(), |part| {
+            let mut end = start;
+            let received_bytes = socket.receive(max, |part| {
+                scratch::reserve(buffer, end + part.len());
                 buffer[end..end + part.len()].copy_from_slice(part);
                 end += part.len();
             })?;
             self.readable = socket.session.has_more() || self.read_closed;
             return Ok(received_bytes);
         } else if let Socket::Synthetic(socket) = &mut self.socket {
-            return Ok(socket.receive(buffer));
+            scratch::reserve(buffer, start + max);
+            return Ok(socket.receive(&mut buffer[start..start + max]));
         }
-        let received_bytes = self.socket.receive(&mut *buffer)?;
-        self.readable = received_bytes == buffer.len() || self.read_closed;
+        let received_bytes = scratch::read(buffer, start, max, |space| self.socket.receive(space))?;
+        self.readable = received_bytes == max || self.read_closed;
         Ok(received_bytes)
     }
 

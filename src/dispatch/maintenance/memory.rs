@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use smallvec::SmallVec;
 use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
 use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
-use tsubame_base::sys::{CapacityCheck, monotonic_ms, temporary};
+use tsubame_base::sys::{CapacityCheck, monotonic_ms, retained_bytes, temporary};
 use tsubame_config::MaxmemoryPolicy;
 use tsubame_storage::keyspace::{
     CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool, KeyId, Promotion,
@@ -52,11 +52,8 @@ const CORRECTION_AGE_MS: u64 = 10;
 /// A correction is repeated up to this many times if another thread frees a buffer during it.
 const CORRECTIONS_MAX: usize = 8;
 
-/// A worker measures the spare capacity of its buffers again when its *balance* (bytes allocated
-/// minus bytes freed) has changed by more than this.
-const GROWTH_BYTES: u64 = 64 << 10;
-
-/// Far from `maxmemory`, a worker's balance may grow by this much between two checks of one round.
+/// Far from `maxmemory`, a worker's *balance* (bytes allocated minus bytes freed) may grow by this
+/// much between two checks of one round.
 const UNCHECKED_BYTES: u64 = 16 << 10;
 
 /// Each eviction cycle also makes room for this much of what reads have expanded.
@@ -266,10 +263,12 @@ impl Executor {
             | (!state.is_stalled && std::mem::take(&mut state.has_parked_clients))
     }
 
-    /// Publishes this worker's memory balance.
+    /// Publishes this worker's memory balance. If a buffer may have outgrown its retained capacity,
+    /// measures the spare capacity first.
     #[inline]
     pub fn publish_memory(&mut self) {
-        if temporary::counted_balance().abs_diff(self.eviction.measured_balance) > GROWTH_BYTES {
+        let change = temporary::counted_balance().abs_diff(self.eviction.measured_balance);
+        if change > retained_bytes() as u64 {
             self.check_capacity(&mut CapacityCheck::new(false));
             self.eviction.measured_balance = temporary::counted_balance();
         }

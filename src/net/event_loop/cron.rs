@@ -16,6 +16,9 @@ use crate::session::{ClientFlags, ClientInfo, Message};
 /// Minimum number of clients that one cron tick visits.
 const CLIENTS_PER_TICK_MIN: usize = 5;
 
+/// From this number of workers on, their large buffers would take a notable part of a small cache.
+const MANY_WORKERS: usize = 8;
+
 /// Returns `true` if a deadline that was set at most one second ahead has passed. One that is
 /// further ahead counts as passed, because the system clock has been set back.
 pub(super) fn is_due(deadline_ms: u64, now_ms: u64) -> bool {
@@ -114,6 +117,22 @@ impl EventLoop {
             &mut check,
         );
         self.executor.stats.excess_capacity.set(check.excess() as u64);
+    }
+
+    /// Frees what a large round has left in the buffers, if no further input is waiting. Their
+    /// memory then depends on the number of workers that are busy at the same time.
+    #[inline]
+    pub(super) fn release_large_buffers(&mut self) {
+        let server = &self.executor.server;
+        if server.worker_count() >= MANY_WORKERS
+            && server.config.maxmemory.get() != 0
+            && self.ready.is_empty()
+        {
+            let mut check = CapacityCheck::before_sleep();
+            self.round.check_capacity(&mut check);
+            self.executor.check_capacity(&mut check);
+            self.executor.stats.excess_capacity.set(check.excess() as u64);
+        }
     }
 
     /// Evicts keys if `maxmemory` is exceeded, even when no commands arrive.

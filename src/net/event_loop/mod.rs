@@ -60,6 +60,8 @@ const READ_BYTES: usize = 32 * 1024;
 /// Maximum number of connections in a round.
 const CONNS_PER_ROUND_MAX: usize = 128;
 const EVENTS_MAX: usize = 512;
+/// Room for the events of listeners, wakers and the connections of suspended transactions.
+const OTHER_EVENTS: usize = 48;
 /// Maximum number of connections with unsent push messages while the mailbox is being drained.
 const PUSH_RECIPIENTS_MAX: usize = 256;
 
@@ -205,7 +207,8 @@ impl EventLoop {
     }
 
     fn serve(&mut self) -> io::Result<()> {
-        let mut readiness = Readiness::with_capacity(EVENTS_MAX);
+        let mut events_max = OTHER_EVENTS;
+        let mut readiness = Readiness::with_capacity(events_max);
         let mut elapsed = Duration::ZERO;
         self.executor.stats.thread.set(os::thread_id().into());
         while !self.is_stopping {
@@ -227,6 +230,10 @@ impl EventLoop {
             } else {
                 self.poll_timeout(elapsed)
             };
+            if events_max < EVENTS_MAX.min(self.conns.len() + OTHER_EVENTS) {
+                events_max = EVENTS_MAX.min(2 * self.conns.len() + OTHER_EVENTS);
+                readiness = Readiness::with_capacity(events_max);
+            }
             self.wait(&mut readiness, timeout)?;
             self.executor.server.workers.mailboxes[self.executor.worker_id].mark_awake();
             self.executor.stats.loops.add(1);
@@ -258,6 +265,7 @@ impl EventLoop {
             if self.log_waiters.len() != self.reported_log_waiters {
                 self.check_log_waiters();
             }
+            self.release_large_buffers();
             self.executor.stats.busy_since.set(0);
             elapsed = self.record_iteration(start, commands);
         }
@@ -573,7 +581,7 @@ impl EventLoop {
     /// number of queue entries consumed.
     fn read_ready_conns(&mut self, max: usize) -> usize {
         let mut count = 0;
-        while count < max.min(CONNS_PER_ROUND_MAX) && self.round.spare_input().len() >= READ_BYTES {
+        while count < max.min(CONNS_PER_ROUND_MAX) && self.round.input_room() >= READ_BYTES {
             let Some(token) = self.ready.pop_front() else { break };
             count += 1;
             match self.conns.get_mut(token) {
@@ -643,9 +651,7 @@ impl EventLoop {
             let result = if has_buffered_input {
                 conn.read_into_query_buffer()
             } else {
-                let space = self.round.spare_input();
-                let wanted = READ_BYTES.min(space.len());
-                conn.read_into(&mut space[..wanted])
+                self.round.receive(conn, READ_BYTES)
             };
             self.executor.stats.reads.add(1);
             match result {

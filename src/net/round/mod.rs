@@ -15,7 +15,7 @@ mod transaction;
 mod window;
 
 use tsubame_base::protocol::{Args, ProtocolError, Reply, SharedPart, Span};
-use tsubame_base::sys::{CapacityCheck, TemporaryMemory};
+use tsubame_base::sys::{CapacityCheck, TemporaryMemory, retained_bytes};
 
 use self::transaction::ScriptBuffers;
 pub(super) use self::transaction::TransactionRequest;
@@ -38,8 +38,11 @@ pub(super) const REPLY_DELAY_US_MAX: u64 = 200;
 /// The number of requests of a pipeline whose cold values are read together.
 const READ_AHEAD_REQUESTS: usize = 256;
 
-/// Size of the input buffer that the connections of a round share.
-const INPUT_BUFFER_BYTES: usize = 256 * 1024;
+/// Maximum size of the input buffer that the connections of a round share.
+const INPUT_BYTES_MAX: usize = 256 * 1024;
+
+/// The input buffer retains this many times the capacity of other buffers.
+const INPUT_RETAINED_FACTOR: usize = 4;
 
 /// A parsed request.
 #[derive(Debug, Default, Clone, Copy)]
@@ -124,8 +127,9 @@ pub(super) struct ConnOutcome {
 
 impl Round {
     pub(super) fn with_buffers() -> Self {
-        let (input, out) = (vec![0; INPUT_BUFFER_BYTES], Vec::with_capacity(OUT_BYTES_SOFT_MAX));
-        Self { input, out, reported_out_capacity: OUT_BYTES_SOFT_MAX, ..Self::default() }
+        let bytes = retained_bytes();
+        let (input, out) = (vec![0; INPUT_RETAINED_FACTOR * bytes], Vec::with_capacity(bytes));
+        Self { input, out, reported_out_capacity: bytes, ..Self::default() }
     }
 
     /// Runs the requests, sends the replies and appends the result for each connection to
@@ -215,6 +219,7 @@ impl Round {
                 check.visit(&mut buffers.spans);
                 check.visit(&mut buffers.replies);
             }
+            check.visit_scratch(&mut self.input, INPUT_RETAINED_FACTOR);
             check.visit(&mut self.query_buffers);
             check.visit(&mut self.spans);
             check.visit(&mut self.requests);

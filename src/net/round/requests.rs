@@ -2,6 +2,7 @@
 //!
 //! Requests are parsed in place, in the worker's input buffer or in a connection's query buffer.
 
+use std::io;
 use std::ops::Range;
 
 use tsubame_base::protocol::{Args, ParseStatus, ProtocolError, RequestLimits, parse_request};
@@ -9,15 +10,21 @@ use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::write_command;
 
-use super::{Pipeline, Request, Round};
+use super::{INPUT_BYTES_MAX, Pipeline, Request, Round};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
 use crate::server::command::{CommandTable, WaitReason};
 
 impl Round {
-    /// Returns the unused part of the input buffer.
-    pub(in crate::net) fn spare_input(&mut self) -> &mut [u8] {
-        &mut self.input[self.input_len..]
+    /// Returns how many more bytes of input the round can take.
+    pub(in crate::net) fn input_room(&self) -> usize {
+        INPUT_BYTES_MAX - self.input_len
+    }
+
+    /// Receives at most `max` bytes at the end of the input, for [`Self::commit_input`].
+    #[inline]
+    pub(in crate::net) fn receive(&mut self, conn: &mut Conn, max: usize) -> io::Result<usize> {
+        conn.read_into(&mut self.input, self.input_len, max)
     }
 
     pub(in crate::net) fn pipeline_count(&self) -> usize {
@@ -30,7 +37,6 @@ impl Round {
         let (start, end) = (self.input_len, self.input_len + len);
         // Align the next connection's input to a cache line.
         self.input_len = (end + 63) & !63;
-        self.input_len = self.input_len.min(self.input.len());
         start..end
     }
 

@@ -3,11 +3,32 @@
 
 use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, Hash};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::TemporaryMemory;
 
-/// Capacity that every buffer may retain. It is more than an ordinary event loop iteration needs.
-const RETAINED_BYTES: usize = 64 * 1024;
+/// The capacity that each buffer of one or two workers retains. It is more than an ordinary round
+/// needs. More workers divide it among themselves.
+const RETAINED_BYTES_MAX: usize = 64 * 1024;
+const RETAINED_BYTES_MIN: usize = 1024;
+
+/// The excess capacity that a buffer may keep while its worker sleeps. A round that needs more
+/// takes much longer than an allocation.
+const SLEEPING_EXCESS_BYTES: usize = 8 * 1024;
+
+static RETAINED_BYTES: AtomicUsize = AtomicUsize::new(RETAINED_BYTES_MAX);
+
+/// Divides the capacity that buffers may retain among the workers. Called before they start.
+pub fn share_retained_capacity(worker_count: usize) {
+    let shares = if worker_count <= 2 { 1 } else { worker_count.next_power_of_two() };
+    RETAINED_BYTES.store((RETAINED_BYTES_MAX / shares).max(RETAINED_BYTES_MIN), Ordering::Relaxed);
+}
+
+/// Returns the capacity that each buffer of a worker may retain, which is a power of two.
+#[inline]
+pub fn retained_bytes() -> usize {
+    RETAINED_BYTES.load(Ordering::Relaxed)
+}
 
 /// A collection that keeps its capacity when it is cleared.
 pub trait Buffer {
@@ -87,23 +108,44 @@ impl<K: Eq + Hash, V, S: BuildHasher> Buffer for HashMap<K, V, S> {
 /// One pass over the buffers of a worker.
 #[derive(Debug)]
 pub struct CapacityCheck {
-    /// Whether excess capacity is freed. Otherwise it is only measured.
-    shrinks: bool,
+    retained_bytes: usize,
+    /// The excess capacity that a buffer keeps. The rest is freed.
+    kept_excess_bytes: usize,
     excess: usize,
 }
 
 impl CapacityCheck {
+    /// Measures the excess capacity, after freeing it if `shrinks` is set.
+    #[inline]
     pub fn new(shrinks: bool) -> Self {
-        Self { shrinks, excess: 0 }
+        let kept_excess_bytes = if shrinks { 0 } else { isize::MAX as usize };
+        Self { retained_bytes: retained_bytes(), kept_excess_bytes, excess: 0 }
+    }
+
+    /// Frees only the capacity that a large round has left.
+    pub fn before_sleep() -> Self {
+        Self { kept_excess_bytes: SLEEPING_EXCESS_BYTES, ..Self::new(true) }
     }
 
     pub fn visit<B: Buffer>(&mut self, buffer: &mut B) {
         let item_bytes = size_of::<B::Item>().max(1);
-        let retained = RETAINED_BYTES / item_bytes;
-        if self.shrinks && buffer.allocated_len() > retained {
-            buffer.shrink(retained);
+        let kept_bytes = self.retained_bytes + self.kept_excess_bytes;
+        if buffer.allocated_len() * item_bytes > kept_bytes {
+            buffer.shrink(kept_bytes / item_bytes);
         }
-        self.excess += buffer.allocated_len().saturating_sub(retained) * item_bytes;
+        self.excess += (buffer.allocated_len() * item_bytes).saturating_sub(self.retained_bytes);
+    }
+
+    /// Visits a buffer whose whole length is space to write to, and whose contents a shrinking
+    /// check may discard. It retains `factor` times the usual capacity.
+    #[inline]
+    pub fn visit_scratch(&mut self, buffer: &mut Vec<u8>, factor: usize) {
+        let retained_bytes = factor * self.retained_bytes;
+        if buffer.capacity() > retained_bytes + self.kept_excess_bytes {
+            buffer.truncate(retained_bytes + self.kept_excess_bytes);
+            buffer.shrink_to_fit();
+        }
+        self.excess += buffer.capacity().saturating_sub(retained_bytes);
     }
 
     /// Excludes from `maxmemory` the excess capacity of the buffers that the `visit` closure
@@ -127,7 +169,7 @@ mod tests {
 
     #[test]
     fn excess_capacity_is_counted_and_unused_part_is_freed() {
-        const RETAINED: usize = RETAINED_BYTES / size_of::<u64>();
+        const RETAINED: usize = RETAINED_BYTES_MAX / size_of::<u64>();
         let mut small = vec![0u64; 8];
         let mut empty = Vec::<u64>::with_capacity(10 * RETAINED);
         let mut full = VecDeque::from(vec![0u64; 2 * RETAINED]);
@@ -136,8 +178,18 @@ mod tests {
             check.visit(&mut small);
             check.visit(&mut empty);
             check.visit(&mut full);
-            assert_eq!(check.excess(), excess * RETAINED_BYTES);
+            assert_eq!(check.excess(), excess * RETAINED_BYTES_MAX);
         }
         assert_eq!((small.len(), full.len()), (8, 2 * RETAINED));
+    }
+
+    #[test]
+    fn sleeping_worker_keeps_a_small_excess() {
+        let (mut output, mut input) = (Vec::<u8>::with_capacity(1 << 20), vec![0; 1 << 20]);
+        let mut check = CapacityCheck::before_sleep();
+        check.visit(&mut output);
+        check.visit_scratch(&mut input, 4);
+        assert_eq!(check.excess(), 2 * SLEEPING_EXCESS_BYTES);
+        assert_eq!(input.len(), 4 * RETAINED_BYTES_MAX + SLEEPING_EXCESS_BYTES);
     }
 }

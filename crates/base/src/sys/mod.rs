@@ -16,6 +16,7 @@ pub mod huge_pages;
 pub mod large_allocs;
 pub mod lazy_free;
 pub mod os;
+pub mod scratch;
 mod signals;
 mod size_class;
 #[cfg(feature = "jemalloc")]
@@ -31,7 +32,7 @@ pub mod trim;
 
 #[cfg(not(feature = "jemalloc"))]
 pub use allocator::Allocator;
-pub use capacity::{Buffer, CapacityCheck};
+pub use capacity::{Buffer, CapacityCheck, retained_bytes, share_retained_capacity};
 pub use files::{create_temp_file, replace_file, replace_file_with_mode, sync_parent_dir};
 #[cfg(feature = "jemalloc")]
 pub use heap::Allocator;

@@ -29,7 +29,9 @@ use self::verifier::{CertVerifier, ClientVerifier, ServerVerifier};
 use tsubame_config::{Config, TlsAuthClients, TlsAuthClientsUser};
 
 pub use certificate::CertInfo;
-pub use session::{RECEIVED_BYTES_MAX, RECORD_BYTES_MAX, SESSION_BYTES, Session, Transport};
+pub use session::{
+    RECEIVED_BYTES_MAX, RECORD_BYTES_MAX, SESSION_BYTES, Session, Transport, check_thread_buffers,
+};
 
 /// The algorithms that ring supports, for error messages about other keys and certificates.
 const SUPPORTED_ALGORITHMS: &str = "supported algorithms are RSA of 2048 to 4096 bits, Ed25519, and ECDSA on \

@@ -15,6 +15,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, UnbufferedStatus};
 use rustls::{ClientConfig, Error, ServerConfig};
+use tsubame_base::sys::{CapacityCheck, TemporaryMemory, scratch};
 
 /// The maximum size of a record: 16 KiB of payload, the encryption overhead, and the header.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 + 256 + 5;
@@ -74,20 +75,30 @@ impl fmt::Debug for Session {
     }
 }
 
-/// The buffers that all sessions of a thread share.
+/// The scratch buffers that all sessions of a thread share.
+#[derive(Default)]
 struct ThreadBuffers {
-    received: Box<[u8]>,
+    received: Vec<u8>,
     outgoing: Outgoing,
+    spare_capacity: TemporaryMemory,
 }
 
 thread_local! {
-    static BUFFERS: RefCell<ThreadBuffers> = RefCell::new(ThreadBuffers {
-        received: vec![0; PARTIAL_BYTES_MAX + RECEIVED_BYTES_MAX].into(),
-        outgoing: Outgoing { bytes: vec![0; SEND_CHUNK_BYTES + 4096], len: 0 },
+    static BUFFERS: RefCell<ThreadBuffers> = RefCell::default();
+}
+
+/// Accounts for, and possibly shrinks, the buffers of the calling thread.
+pub fn check_thread_buffers(check: &mut CapacityCheck) {
+    BUFFERS.with_borrow_mut(|ThreadBuffers { received, outgoing, spare_capacity }| {
+        check.exclude(spare_capacity, |check| {
+            check.visit_scratch(received, 1);
+            check.visit_scratch(&mut outgoing.bytes, 1);
+        });
     });
 }
 
 /// Ciphertext that is about to be sent.
+#[derive(Default)]
 struct Outgoing {
     bytes: Vec<u8>,
     len: usize,
@@ -107,7 +118,7 @@ impl Outgoing {
                     return Ok(());
                 }
                 Err(error) => match required_size(&error) {
-                    Some(required) => self.bytes.resize(self.len + required, 0),
+                    Some(required) => scratch::reserve(&mut self.bytes, self.len + required),
                     None => return Err(error),
                 },
             }
@@ -210,14 +221,15 @@ impl Session {
                 _ => {}
             }
         }
-        BUFFERS.with_borrow_mut(|ThreadBuffers { received, outgoing }| {
+        BUFFERS.with_borrow_mut(|ThreadBuffers { received, outgoing, .. }| {
             while !self.is_eof {
                 let partial_len = self.partial.len();
+                scratch::reserve(received, partial_len);
                 received[..partial_len].copy_from_slice(&self.partial);
                 // Plaintext is shorter than its ciphertext, so this keeps it within `max`.
-                let read_max =
-                    (max - partial_len.min(RECORD_BYTES_MAX)).min(received.len() - partial_len);
-                let len = match socket.receive(&mut received[partial_len..partial_len + read_max]) {
+                let read_max = max.min(RECEIVED_BYTES_MAX) - partial_len.min(RECORD_BYTES_MAX);
+                let receive = |space: &mut [u8]| socket.receive(space);
+                let len = match scratch::read(received, partial_len, read_max, receive) {
                     Ok(len) => len,
                     Err(error) => {
                         self.has_more = false;
