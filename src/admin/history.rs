@@ -95,15 +95,11 @@ impl Totals {
     fn read(server: &Server) -> Self {
         let mut commands = BTreeMap::new();
         for id in 0..server.commands.all().len() {
-            let all = || server.workers.stats.iter().map(|worker| &worker.commands[id]);
-            let calls = all().map(|command| command.calls.get()).sum();
+            let calls = server.command_stats(id).map(|command| command.calls.get()).sum();
             if calls > 0 {
-                let mut count = CommandCount { calls, ..CommandCount::default() };
-                for command in all() {
-                    count.ticks += command.ticks.get();
-                    count.latency.add(&command.latency);
-                }
-                commands.insert(id, count);
+                let ticks = server.command_stats(id).map(|command| command.ticks.get()).sum();
+                let latency = CoarseHistogram::from(&server.command_durations(id));
+                commands.insert(id, CommandCount { calls, ticks, latency });
             }
         }
         let total =

@@ -415,7 +415,9 @@ pub(super) fn record_call(
     let nanos = executor.nanos(ticks);
     let config = &executor.server.config;
     if config.latency_tracking.get() {
-        stats.latency.record(nanos);
+        stats
+            .latency
+            .record(nanos, executor.now_ms, || &executor.server.workers.latencies[command.id]);
     }
     let cost = CommandCost { micros: nanos / 1000, reply_bytes: reply_bytes as u64 };
     record_command(&executor.server, command, args, info, cost, executor.now_ms);

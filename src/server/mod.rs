@@ -44,7 +44,7 @@ use tsubame_scripting::Scripting;
 use tsubame_storage::keyspace::{ExpiryPolicy, Store};
 use tsubame_storage::oplog::{DurableOffset, Oplog};
 use tsubame_storage::rdb::PayloadWriter;
-use tsubame_storage::stats::{
+use tsubame_storage::stats::{Distribution, Histogram, 
     CommandStats, Counter, Diagnostics, MemoryAccounting, OverLimitTimer, RateMetric, WorkerStats,
 };
 use tsubame_transport::tls::Tls;
@@ -146,6 +146,8 @@ pub struct Workers {
     /// The event queue of each worker. It is readable while the worker has events to handle.
     pub selectors: Box<[mio::Registry]>,
     pub stats: Box<[Arc<WorkerStats>]>,
+    /// The shared part of the latency histograms, by command ID.
+    pub latencies: Box<[Histogram]>,
     /// The number of connections of each worker, for assigning new ones.
     pub conn_counts: Box<[AtomicUsize]>,
     pub placement: parking_lot::Mutex<Placement>,
@@ -342,10 +344,20 @@ impl Server {
         self.workers.stats.iter().map(|stats| counter(stats)).sum()
     }
 
+    /// Returns the counters of a command on the workers that have any.
+    pub fn command_stats(&self, id: usize) -> impl Iterator<Item = &CommandStats> {
+        self.workers.stats.iter().filter_map(move |worker| worker.commands.get(id))
+    }
+
+    /// Returns the execution times of a command on all workers.
+    pub fn command_durations(&self, id: usize) -> Distribution {
+        self.workers.latencies[id].sum(self.command_stats(id).map(|stats| &stats.latency))
+    }
+
     /// Returns the statistics of the command with the given ID, summed over all workers.
     pub fn command_totals(&self, id: usize) -> CommandTotals {
         let total = |counter: fn(&CommandStats) -> &Counter| {
-            self.total(|worker| counter(&worker.commands[id]).get())
+            self.command_stats(id).map(|stats| counter(stats).get()).sum::<u64>()
         };
         CommandTotals {
             calls: total(|stats| &stats.calls),

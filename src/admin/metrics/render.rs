@@ -329,12 +329,10 @@ fn write_commands(page: &mut Exposition, server: &Server) {
     for command in server.commands.all() {
         let totals = server.command_totals(command.id);
         if totals.calls + totals.rejected + totals.failed > 0 {
-            let histograms =
-                server.workers.stats.iter().map(|worker| &worker.commands[command.id].latency);
             rows.push(Row {
                 name: &command.full_name,
                 totals,
-                durations: Distribution::sum(histograms),
+                durations: server.command_durations(command.id),
             });
         }
     }

@@ -232,11 +232,7 @@ fn histogram(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let found: Vec<(usize, Distribution)> = command_ids
         .into_iter()
-        .map(|id| {
-            let per_worker =
-                cx.server.workers.stats.iter().map(|worker| &worker.commands[id].latency);
-            (id, Distribution::sum(per_worker))
-        })
+        .map(|id| (id, cx.server.command_durations(id)))
         .filter(|(_, distribution)| distribution.total() > 0)
         .collect();
     cx.reply.map(found.len());

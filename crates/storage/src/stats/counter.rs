@@ -1,8 +1,9 @@
 //! Per-worker counters that any thread can read.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::histogram::Histogram;
+use super::histogram::LocalHistogram;
 use super::slots::SlotCounters;
 
 /// A counter with a single writer. It is updated with a plain load and store instead of an atomic
@@ -64,7 +65,35 @@ pub struct CommandStats {
     /// Calls that ran and replied with an error.
     pub failed: Counter,
     /// Distribution of execution times.
-    pub latency: Histogram,
+    pub latency: LocalHistogram,
+}
+
+/// The number of commands whose counters are allocated together.
+const GROUP_LEN: usize = 4;
+
+/// The counters of all commands on one worker, by command ID. Indexing allocates them, because an
+/// application uses few commands. Other threads use [`CommandStatsTable::get`].
+#[derive(Debug, Default)]
+pub struct CommandStatsTable(Box<[OnceLock<Box<[CommandStats; GROUP_LEN]>>]>);
+
+impl CommandStatsTable {
+    /// Returns `None` only if the worker has never counted the command.
+    pub fn get(&self, id: usize) -> Option<&CommandStats> {
+        self.0[id / GROUP_LEN].get().map(|group| &group[id % GROUP_LEN])
+    }
+
+    fn used(&self) -> impl Iterator<Item = &CommandStats> {
+        self.0.iter().filter_map(OnceLock::get).flat_map(|group| group.iter())
+    }
+}
+
+impl std::ops::Index<usize> for CommandStatsTable {
+    type Output = CommandStats;
+
+    #[inline]
+    fn index(&self, id: usize) -> &CommandStats {
+        &self.0[id / GROUP_LEN].get_or_init(Box::default)[id % GROUP_LEN]
+    }
 }
 
 /// What some calls have added to [`CommandStats`].
@@ -97,8 +126,7 @@ macro_rules! worker_stats {
         #[repr(align(128))]
         pub struct WorkerStats {
             $($(#[$doc])* pub $name: Counter,)*
-            /// Indexed by command ID.
-            pub commands: Box<[CommandStats]>,
+            pub commands: CommandStatsTable,
             pub slots: SlotCounters,
             /// Changes since the last save. Not reset by `CONFIG RESETSTAT`.
             pub dirty: Counter,
@@ -113,7 +141,7 @@ macro_rules! worker_stats {
             pub fn reset(&self) {
                 $(self.$name.reset();)*
                 self.slots.reset();
-                for command in &self.commands {
+                for command in self.commands.used() {
                     command.calls.reset();
                     command.ticks.reset();
                     command.rejected.reset();
@@ -235,10 +263,8 @@ impl WorkerStats {
     }
 
     pub fn new(commands: usize) -> Self {
-        Self {
-            commands: (0..commands).map(|_| CommandStats::default()).collect(),
-            ..Self::default()
-        }
+        let groups = (0..commands.div_ceil(GROUP_LEN)).map(|_| OnceLock::new()).collect();
+        Self { commands: CommandStatsTable(groups), ..Self::default() }
     }
 }
 

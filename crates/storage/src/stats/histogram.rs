@@ -1,7 +1,15 @@
 //! Command latency histograms with a resolution of about one percent.
+//!
+//! A histogram takes 24 KB, so all workers share one for each command. A worker that runs a command
+//! often counts in a [`LocalHistogram`] with one byte per bucket, which overflows into the shared
+//! one.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+
+use parking_lot::RwLock;
+
+use super::counter::Counter;
 
 /// Buckets per power of two. Values below twice this number have one bucket each.
 const SUB_BUCKETS: u64 = 128;
@@ -9,11 +17,29 @@ const SUB_BUCKETS: u64 = 128;
 const VALUE_MAX: u64 = 1_000_000_000;
 const BUCKETS: usize = bucket_index(VALUE_MAX) + 1;
 
+/// A worker gets its own buckets for a command that it runs this many times within `BUSY_MS`. At a
+/// lower rate, the cache misses in the shared buckets take less than 0.2% of its time.
+const BUSY_CALLS: u64 = 4096;
+const BUSY_MS: u64 = 250;
+
 /// A latency histogram with the buckets of an HDR histogram of two significant digits, so that
-/// percentiles match Redis and Valkey. One worker writes it and any thread can read it. The buckets
-/// are allocated on first use.
+/// percentiles match Redis and Valkey. The buckets are allocated on first use.
 #[derive(Debug, Default)]
-pub struct Histogram(OnceLock<Box<[AtomicU64]>>);
+pub struct Histogram {
+    buckets: OnceLock<Box<[AtomicU64]>>,
+    /// Shared by workers that move a count here, and exclusive while the counts are summed.
+    transfers: RwLock<()>,
+}
+
+/// One worker's part of a [`Histogram`]. Only that worker writes it.
+#[derive(Debug, Default)]
+pub struct LocalHistogram {
+    buckets: OnceLock<Box<[AtomicU8; BUCKETS]>>,
+    /// While there are no buckets: the number of calls, and when it last was a multiple of
+    /// [`BUSY_CALLS`].
+    calls: Counter,
+    period_start_ms: Counter,
+}
 
 /// Returns the bucket of a value.
 const fn bucket_index(value: u64) -> usize {
@@ -30,24 +56,72 @@ fn bucket_max(index: usize) -> u64 {
 }
 
 impl Histogram {
-    /// Records one duration.
-    #[inline]
-    pub fn record(&self, nanos: u64) {
-        let buckets = self.0.get_or_init(|| (0..BUCKETS).map(|_| AtomicU64::new(0)).collect());
-        let bucket = &buckets[bucket_index(nanos.clamp(1, VALUE_MAX))];
-        bucket.store(bucket.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    /// Clears the shared buckets.
+    pub fn reset(&self) {
+        self.buckets.get().into_iter().flatten().for_each(|it| it.store(0, Ordering::Relaxed));
     }
 
-    /// Clears all buckets.
-    pub fn reset(&self) {
-        for bucket in self.0.get().into_iter().flatten() {
-            bucket.store(0, Ordering::Relaxed);
+    /// Returns the sum of this histogram and the workers' parts of it.
+    pub fn sum<'a>(&self, parts: impl Iterator<Item = &'a LocalHistogram>) -> Distribution {
+        // A part gets its buckets only after calls that were counted here.
+        let Some(buckets) = self.buckets.get() else { return Distribution::default() };
+        let _no_transfers = self.transfers.write();
+        let mut counts: Vec<u64> = buckets.iter().map(|it| it.load(Ordering::Relaxed)).collect();
+        for part in parts.filter_map(|part| part.buckets.get()) {
+            for (sum, bucket) in counts.iter_mut().zip(part.iter()) {
+                *sum += u64::from(bucket.load(Ordering::Relaxed));
+            }
         }
+        Distribution { total: counts.iter().sum(), counts }
+    }
+
+    fn add(&self, index: usize, count: u64) {
+        let buckets = self.buckets.get_or_init(|| (0..BUCKETS).map(|_| 0.into()).collect());
+        buckets[index].fetch_add(count, Ordering::Relaxed);
+    }
+}
+
+impl LocalHistogram {
+    /// Records one duration, here or in the histogram that `shared` returns.
+    #[inline]
+    pub fn record<'a>(&self, nanos: u64, now_ms: u64, shared: impl FnOnce() -> &'a Histogram) {
+        let index = bucket_index(nanos.clamp(1, VALUE_MAX));
+        if let Some(buckets) = self.buckets.get()
+            && let Some(count) = buckets[index].load(Ordering::Relaxed).checked_add(1)
+        {
+            buckets[index].store(count, Ordering::Relaxed);
+        } else {
+            self.record_shared(index, now_ms, shared());
+        }
+    }
+
+    pub fn reset(&self) {
+        let buckets = self.buckets.get().into_iter().flat_map(|buckets| buckets.iter());
+        buckets.for_each(|bucket| bucket.store(0, Ordering::Relaxed));
+    }
+
+    #[inline(never)]
+    fn record_shared(&self, index: usize, now_ms: u64, shared: &Histogram) {
+        shared.add(index, 1);
+        if let Some(buckets) = self.buckets.get() {
+            // A worker does not wait for a reader. The bucket stays full until the next call.
+            if let Some(_transfer) = shared.transfers.try_read() {
+                shared.add(index, buckets[index].swap(0, Ordering::Relaxed).into());
+            }
+            return;
+        }
+        if self.calls.get().is_multiple_of(BUSY_CALLS) {
+            if self.calls.get() > 0 && now_ms.abs_diff(self.period_start_ms.get()) <= BUSY_MS {
+                self.buckets.get_or_init(|| Box::new([const { AtomicU8::new(0) }; BUCKETS]));
+            }
+            self.period_start_ms.set(now_ms);
+        }
+        self.calls.add(1);
     }
 }
 
 /// The sum of all workers' histograms for one command.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Distribution {
     /// Empty for a command that was never called, as most are.
     counts: Vec<u64>,
@@ -55,18 +129,6 @@ pub struct Distribution {
 }
 
 impl Distribution {
-    pub fn sum<'a>(histograms: impl Iterator<Item = &'a Histogram>) -> Self {
-        let mut counts = Vec::new();
-        for buckets in histograms.filter_map(|histogram| histogram.0.get()) {
-            counts.resize(BUCKETS, 0);
-            for (sum, bucket) in counts.iter_mut().zip(buckets) {
-                *sum += bucket.load(Ordering::Relaxed);
-            }
-        }
-        let total = counts.iter().sum();
-        Self { counts, total }
-    }
-
     pub fn total(&self) -> u64 {
         self.total
     }
@@ -122,16 +184,17 @@ impl Default for CoarseHistogram {
     }
 }
 
-impl CoarseHistogram {
-    pub fn add(&mut self, histogram: &Histogram) {
-        let buckets = histogram.0.get().into_iter().flat_map(|all| all.chunks(COARSE_STEP));
-        for (sum, chunk) in self.0.iter_mut().zip(buckets) {
-            for bucket in chunk {
-                *sum = sum.wrapping_add(bucket.load(Ordering::Relaxed) as u32);
-            }
+impl From<&Distribution> for CoarseHistogram {
+    fn from(distribution: &Distribution) -> Self {
+        let mut coarse = Self::default();
+        for (sum, chunk) in coarse.0.iter_mut().zip(distribution.counts.chunks(COARSE_STEP)) {
+            *sum = chunk.iter().sum::<u64>() as u32;
         }
+        coarse
     }
+}
 
+impl CoarseHistogram {
     /// Returns the counts added since `earlier`. A bucket that was reset in between keeps its
     /// current count.
     pub fn since(&self, earlier: &CoarseHistogram) -> CoarseHistogram {
@@ -163,16 +226,61 @@ impl CoarseHistogram {
 mod tests {
     use super::*;
 
+    /// The histogram of a server with one worker.
+    #[derive(Default)]
+    struct Recorder(Histogram, LocalHistogram);
+
+    impl Recorder {
+        fn record(&self, nanos: u64) {
+            self.1.record(nanos, 0, || &self.0);
+        }
+
+        fn sum(&self) -> Distribution {
+            self.0.sum([&self.1].into_iter())
+        }
+
+        fn reset(&self) {
+            self.0.reset();
+            self.1.reset();
+        }
+    }
+
+    #[test]
+    fn only_a_frequent_command_gets_local_buckets() {
+        for (calls_per_ms, has_buckets) in [(10, false), (100, true)] {
+            let Recorder(shared, local) = &Recorder::default();
+            (0..20_000).for_each(|call| local.record(call % 7, call / calls_per_ms, || shared));
+            assert_eq!(local.buckets.get().is_some(), has_buckets);
+            assert_eq!(shared.sum([local].into_iter()).total(), 20_000);
+        }
+    }
+
+    /// Prometheus would take a decrease for a restart.
+    #[test]
+    fn total_never_decreases_while_buckets_overflow() {
+        const CALLS: u64 = 1_000_000;
+        let histogram = Recorder::default();
+        std::thread::scope(|scope| {
+            let worker = scope.spawn(|| (0..CALLS).for_each(|_| histogram.record(100)));
+            let mut before = 0;
+            while !worker.is_finished() {
+                let total = histogram.sum().total();
+                assert!(total >= std::mem::replace(&mut before, total));
+            }
+        });
+        assert_eq!(histogram.sum().total(), CALLS);
+    }
+
     fn check(value: u64, highest: u64) {
-        let histogram = Histogram::default();
+        let histogram = Recorder::default();
         histogram.record(value);
-        let sum = Distribution::sum([&histogram].into_iter());
+        let sum = histogram.sum();
         assert_eq!(sum.percentile(50.0), highest, "{value}");
     }
 
     #[test]
     fn unused_histograms_are_summed_without_an_allocation() {
-        let sum = Distribution::sum([&Histogram::default()].into_iter());
+        let sum = Recorder::default().sum();
         assert_eq!((sum.counts.capacity(), sum.percentile(50.0), sum.cumulative()), (0, 0, vec![]));
     }
 
@@ -196,9 +304,9 @@ mod tests {
 
     #[test]
     fn cumulative_steps_match_valkey() {
-        let histogram = Histogram::default();
+        let histogram = Recorder::default();
         (0..20).for_each(|power| histogram.record(1000 << power));
-        let steps = Distribution::sum([&histogram].into_iter()).cumulative();
+        let steps = histogram.sum().cumulative();
         let ends: Vec<u64> = steps.iter().map(|(micros, _)| *micros).collect();
         let from_valkey =
             [1, 2, 4, 8, 16, 33, 66, 132, 264, 528, 1056, 2113, 4227, 8454, 16908, 33816, 67633];
@@ -207,22 +315,18 @@ mod tests {
 
     #[test]
     fn percentiles_of_a_uniform_distribution() {
-        let histogram = Histogram::default();
+        let histogram = Recorder::default();
         (1..=100).for_each(|n| histogram.record(n));
-        let sum = Distribution::sum([&histogram].into_iter());
+        let sum = histogram.sum();
         assert_eq!((sum.percentile(50.0), sum.percentile(99.0), sum.total()), (50, 99, 100));
         histogram.reset();
-        assert_eq!(Distribution::sum([&histogram].into_iter()).total(), 0);
+        assert_eq!(histogram.sum().total(), 0);
     }
 
     #[test]
     fn coarse_difference_covers_only_the_interval() {
-        let histogram = Histogram::default();
-        let coarse = || {
-            let mut coarse = CoarseHistogram::default();
-            coarse.add(&histogram);
-            coarse
-        };
+        let histogram = Recorder::default();
+        let coarse = || CoarseHistogram::from(&histogram.sum());
         assert_eq!(coarse().percentile(99.0), 0);
         (0..1000).for_each(|_| histogram.record(1_000_000));
         let before = coarse();

@@ -15,10 +15,12 @@ mod slots;
 
 pub use accounting::{MemoryAccounting, OverLimitTimer, ScratchThread};
 pub use commandlog::{CommandLog, CommandLogEntry, CommandLogKind, truncate_args};
-pub use counter::{CommandCounts, CommandStats, Counter, KeyspaceCounts, WorkerStats};
+pub use counter::{
+    CommandCounts, CommandStats, CommandStatsTable, Counter, KeyspaceCounts, WorkerStats,
+};
 pub use diagnostics::Diagnostics;
 pub use errors::ErrorStats;
-pub use histogram::{CoarseHistogram, Distribution, Histogram};
+pub use histogram::{CoarseHistogram, Distribution, Histogram, LocalHistogram};
 pub use hot_keys::{HotKeyOptions, HotKeySample, HotKeySampler, HotKeys, KeyCost};
 pub use latency::{LatencyEvents, LatencySample, LatencySeries};
 pub use memory::{MemoryUsage, human_bytes};

@@ -1,7 +1,6 @@
 //! The commandstats, errorstats and latencystats sections of INFO.
 
 use tsubame_config::Percentiles;
-use tsubame_storage::stats::Distribution;
 
 use super::InfoWriter;
 use crate::server::CommandTotals;
@@ -40,9 +39,7 @@ pub(super) fn latencystats(out: &mut InfoWriter<'_>) {
     let server = out.server;
     let percentiles = server.config.latency_tracking_info_percentiles.get();
     for command in server.commands.all() {
-        let per_worker =
-            server.workers.stats.iter().map(|worker| &worker.commands[command.id].latency);
-        let distribution = Distribution::sum(per_worker);
+        let distribution = server.command_durations(command.id);
         if distribution.total() == 0 || percentiles.is_empty() {
             continue;
         }
