@@ -79,6 +79,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             selectors: registries().map(Registry::try_clone).collect::<Result<_, _>>()?,
             stats: (0..threads).map(|_| Arc::new(WorkerStats::new(commands.all().len()))).collect(),
             latencies: commands.all().iter().map(|_| Default::default()).collect(),
+            slot_stats: Default::default(),
             conn_counts: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
             placement: Placement::new(threads).into(),
         },

@@ -265,7 +265,7 @@ fn queue_in_multi(call: &mut Call<'_>, slot: Option<u16>) {
     client.info.multi.store(multi.queue.len() as i64, Ordering::Relaxed);
     client.info.multi_bytes.store(multi.bytes as u64, Ordering::Relaxed);
     if let Some(slot) = slot.filter(|_| executor.has_slot_stats()) {
-        executor.stats.slots.add(slot, 0, args.wire_bytes(), 0);
+        executor.server.workers.slot_stats.add(slot, 0, args.wire_bytes(), 0);
     }
     Reply::new(out, client.resp).simple("QUEUED");
 }

@@ -269,7 +269,7 @@ impl BusHost for Host {
 
     fn slots_moved(&self, slots: &SlotSet) {
         for slot in slots.iter() {
-            self.server.workers.stats.iter().for_each(|stats| stats.slots.reset_slot(slot));
+            self.server.workers.slot_stats.reset_slot(slot);
         }
         self.server.remove_shard_channels(|channel| slots.contains(key_slot(channel)));
     }

@@ -44,8 +44,9 @@ use tsubame_scripting::Scripting;
 use tsubame_storage::keyspace::{ExpiryPolicy, Store};
 use tsubame_storage::oplog::{DurableOffset, Oplog};
 use tsubame_storage::rdb::PayloadWriter;
-use tsubame_storage::stats::{Distribution, Histogram, 
-    CommandStats, Counter, Diagnostics, MemoryAccounting, OverLimitTimer, RateMetric, WorkerStats,
+use tsubame_storage::stats::{
+    CommandStats, Counter, Diagnostics, Distribution, Histogram, MemoryAccounting, OverLimitTimer,
+    RateMetric, SlotCounters, WorkerStats,
 };
 use tsubame_transport::tls::Tls;
 
@@ -148,6 +149,7 @@ pub struct Workers {
     pub stats: Box<[Arc<WorkerStats>]>,
     /// The shared part of the latency histograms, by command ID.
     pub latencies: Box<[Histogram]>,
+    pub slot_stats: SlotCounters,
     /// The number of connections of each worker, for assigning new ones.
     pub conn_counts: Box<[AtomicUsize]>,
     pub placement: parking_lot::Mutex<Placement>,

@@ -236,16 +236,14 @@ fn slot_stats(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Returns the key count of a slot and its counters, summed over all workers.
+/// Returns the key count of a slot and its counters.
 fn slot_usage(server: &Server, ks: &Keyspace<'_>, slot: u16) -> SlotUsage {
     let mut usage = SlotUsage { key_count: keys_in_slot(ks, slot) as u64, ..SlotUsage::default() };
-    let mut ticks = 0;
-    for counter in server.workers.stats.iter().filter_map(|stats| stats.slots.get(slot)) {
-        ticks += counter.ticks.get();
-        usage.network_bytes_in += counter.bytes_in.get();
-        usage.network_bytes_out += counter.bytes_out.get();
+    if let Some(counter) = server.workers.slot_stats.get(slot) {
+        usage.cpu_usec = server.clock.delta_as_nanos(0, counter.ticks.get()) / 1000;
+        usage.network_bytes_in = counter.bytes_in.get();
+        usage.network_bytes_out = counter.bytes_out.get();
     }
-    usage.cpu_usec = server.clock.delta_as_nanos(0, ticks) / 1000;
     usage
 }
 

@@ -160,9 +160,7 @@ fn change_slots(
     if add {
         slots.iter().for_each(|slot| delete_stale_keys(cx.server, &mut cx.ks, *slot));
     }
-    for worker_stats in &cx.server.workers.stats {
-        slots.iter().for_each(|slot| worker_stats.slots.reset_slot(*slot));
-    }
+    slots.iter().for_each(|slot| cx.server.workers.slot_stats.reset_slot(*slot));
     cx.reply.ok();
     Ok(())
 }

@@ -174,7 +174,7 @@ fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> Comman
     if is_sharded && receivers > 0 && server.config.cluster_slot_stats_enabled.get() {
         let message = OwnedArgs::from_slices([b"smessage".as_slice(), channel, payload]);
         let bytes = message.view().wire_bytes() * receivers as u64;
-        server.workers.stats[cx.worker].slots.add(key_slot(channel), 0, 0, bytes);
+        server.workers.slot_stats.add(key_slot(channel), 0, 0, bytes);
     }
     cx.reply.len_int(receivers);
     Ok(())

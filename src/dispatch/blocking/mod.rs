@@ -315,7 +315,12 @@ fn serve_blocked_client(
         if let Some(key) = blocked.keys.first().filter(|_| executor.has_slot_stats()) {
             let sent = executor.claim_replicated_bytes(log_meter);
             // The client's own worker counts the reply, and the time spent before blocking.
-            executor.stats.slots.add(key.slot, ticks.saturating_sub(blocked.spent_ticks), 0, sent);
+            executor.server.workers.slot_stats.add(
+                key.slot,
+                ticks.saturating_sub(blocked.spent_ticks),
+                0,
+                sent,
+            );
         }
     }
     // Log the changes before the reply can reach the client.

@@ -557,7 +557,7 @@ fn finish(
         if call.executor.has_slot_stats()
             && let Some(key) = call.command.key_names(*call.args).next()
         {
-            call.executor.stats.slots.add(key.slot, ticks, call.args.wire_bytes(), 0);
+            call.executor.server.workers.slot_stats.add(key.slot, ticks, call.args.wire_bytes(), 0);
         }
     }
     let Some(error) = error else { return Ok(()) };

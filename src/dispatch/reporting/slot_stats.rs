@@ -32,7 +32,7 @@ impl Executor {
             let slot = Key::new(key).slot;
             // As in Valkey 9.1, the network bytes of an unserved command are not counted.
             let bytes = reply_bytes.map_or((0, 0), |out| (blocked.wire_bytes, out as u64));
-            self.stats.slots.add(slot, blocked.spent_ticks, bytes.0, bytes.1);
+            self.server.workers.slot_stats.add(slot, blocked.spent_ticks, bytes.0, bytes.1);
         }
     }
 }
@@ -49,5 +49,5 @@ pub(in crate::dispatch) fn record_command(
 ) {
     let sent = reply_bytes as u64 + executor.claim_replicated_bytes(log_meter);
     let received = args.wire_bytes() + multi_bytes;
-    executor.stats.slots.add(slot, executor.time.last_ticks, received, sent);
+    executor.server.workers.slot_stats.add(slot, executor.time.last_ticks, received, sent);
 }

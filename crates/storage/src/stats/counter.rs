@@ -4,7 +4,6 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::histogram::LocalHistogram;
-use super::slots::SlotCounters;
 
 /// A counter with a single writer. It is updated with a plain load and store instead of an atomic
 /// read-modify-write.
@@ -15,6 +14,11 @@ impl Counter {
     #[inline]
     pub fn add(&self, n: u64) {
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(n), Ordering::Relaxed);
+    }
+
+    /// Like [`Counter::add`], for a counter that has several writers.
+    pub(super) fn add_shared(&self, n: u64) {
+        self.0.fetch_add(n, Ordering::Relaxed);
     }
 
     pub fn sub(&self, n: u64) {
@@ -127,7 +131,6 @@ macro_rules! worker_stats {
         pub struct WorkerStats {
             $($(#[$doc])* pub $name: Counter,)*
             pub commands: CommandStatsTable,
-            pub slots: SlotCounters,
             /// Changes since the last save. Not reset by `CONFIG RESETSTAT`.
             pub dirty: Counter,
             /// The operating system's ID of the worker thread.
@@ -140,7 +143,6 @@ macro_rules! worker_stats {
             /// Resets the counters for `CONFIG RESETSTAT`.
             pub fn reset(&self) {
                 $(self.$name.reset();)*
-                self.slots.reset();
                 for command in self.commands.used() {
                     command.calls.reset();
                     command.ticks.reset();

@@ -6,7 +6,7 @@ use tsubame_base::shard::SLOTS;
 
 use super::counter::Counter;
 
-/// The usage of one slot on one worker.
+/// The usage of one slot.
 #[derive(Debug, Default)]
 pub struct SlotCounter {
     /// Execution time in ticks of the worker's clock.
@@ -23,18 +23,19 @@ impl SlotCounter {
     }
 }
 
-/// The counters of all slots on one worker. They take 384 KiB and are allocated on first use.
+/// The counters of all slots. They take 384 KiB, so they are allocated on first use, and the
+/// workers share them like the data of the slots.
 #[derive(Debug, Default)]
 pub struct SlotCounters(OnceLock<Box<[SlotCounter]>>);
 
 impl SlotCounters {
-    /// Adds the cost of a command. Only the owning worker may call this.
+    /// Adds the cost of a command.
     pub fn add(&self, slot: u16, ticks: u64, bytes_in: u64, bytes_out: u64) {
         let allocate = || (0..SLOTS).map(|_| SlotCounter::default()).collect();
         let counter = &self.0.get_or_init(allocate)[usize::from(slot)];
-        counter.ticks.add(ticks);
-        counter.bytes_in.add(bytes_in);
-        counter.bytes_out.add(bytes_out);
+        counter.ticks.add_shared(ticks);
+        counter.bytes_in.add_shared(bytes_in);
+        counter.bytes_out.add_shared(bytes_out);
     }
 
     pub fn get(&self, slot: u16) -> Option<&SlotCounter> {
