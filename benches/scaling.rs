@@ -133,6 +133,7 @@ fn measure(server: &Arc<Server>, command: &str) -> f64 {
     for (index, socket) in sockets.into_iter().enumerate() {
         let worker = index % server.worker_count();
         server.workers.conn_counts[worker].fetch_add(1, Ordering::Relaxed);
+        server.clients.reserve();
         server.post(worker, Message::Accepted(Socket::Synthetic(Box::new(socket))));
     }
     let mut drain_for = |duration| {

@@ -32,6 +32,7 @@ pub(super) fn open(
     ours.set_nonblocking(true)?;
     theirs.set_nonblocking(true)?;
     let worker = least_loaded_worker(server);
+    server.clients.reserve();
     server.workers.conn_counts[worker].fetch_add(1, Ordering::Relaxed);
     let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
     server.post(worker, Message::Relayed(socket, Box::new((caller, relay))));

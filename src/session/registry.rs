@@ -15,6 +15,8 @@ pub struct ClientRegistry {
     clients: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
     next_id: AtomicU64,
     count: AtomicUsize,
+    /// `count`, plus the connections that are on their way to a worker. `maxclients` limits this.
+    places: AtomicUsize,
     /// Total memory usage of all clients.
     memory: AtomicI64,
     /// Memory usage of killed clients whose connections have not been closed yet.
@@ -29,7 +31,28 @@ impl ClientRegistry {
         self.next_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
+    /// Reserves a place for a new client, unless `max` are taken. [`ClientRegistry::add_reserved`]
+    /// or [`ClientRegistry::cancel_reservation`] must follow if this returns `true`.
+    pub fn try_reserve(&self, max: usize) -> bool {
+        let take = |taken| (taken < max).then_some(taken + 1);
+        self.places.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+    }
+
+    /// Reserves a place for a client that `maxclients` does not limit.
+    pub fn reserve(&self) {
+        self.places.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn cancel_reservation(&self) {
+        self.places.fetch_sub(1, Ordering::Relaxed);
+    }
+
     pub fn add(&self, info: Arc<ClientInfo>) {
+        self.reserve();
+        self.add_reserved(info);
+    }
+
+    pub fn add_reserved(&self, info: Arc<ClientInfo>) {
         self.clients.lock().insert(info.id, info);
         self.count.fetch_add(1, Ordering::Relaxed);
     }
@@ -47,6 +70,7 @@ impl ClientRegistry {
         self.set_memory(info, 0);
         let was_registered = self.clients.lock().remove(&info.id).is_some();
         if was_registered {
+            self.places.fetch_sub(1, Ordering::Relaxed);
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
         was_registered

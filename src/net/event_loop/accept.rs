@@ -72,13 +72,17 @@ impl EventLoop {
     /// replaced by this worker.
     fn assign_to_worker(&mut self, mut socket: Socket) {
         let server = self.executor.server.clone();
-        let is_over_limit = server.clients.len() >= server.config.maxclients.get() as usize;
+        let is_over_limit = !server.clients.try_reserve(server.config.maxclients.get() as usize);
         if let Some(reply) = rejection_reply(&server, &socket, is_over_limit) {
+            if !is_over_limit {
+                server.clients.cancel_reservation();
+            }
             self.executor.stats.connections_rejected.add(1);
             let _ = io::Write::write(&mut socket, reply);
             return;
         }
         if is_over_limit {
+            server.clients.reserve();
             server.workers.conn_counts[self.executor.worker_id].fetch_add(1, Ordering::Relaxed);
             if let Some(token) = self.insert_conn(socket, None) {
                 self.conns[token].state = ConnState::Handshaking { is_queued: false };
@@ -128,7 +132,7 @@ impl EventLoop {
         }
     }
 
-    /// Returns the token of the new connection.
+    /// Returns the token of the new connection, whose place in the registry must be reserved.
     fn insert_conn(
         &mut self,
         mut socket: Socket,
@@ -140,6 +144,7 @@ impl EventLoop {
         let token = conns.vacant_token();
         if let Err(error) = socket.register(self.poll.registry(), Token(token)) {
             tracing::warn!("Failed to register a client connection: {error}");
+            server.clients.cancel_reservation();
             server.workers.conn_counts[executor.worker_id].fetch_sub(1, Ordering::Relaxed);
             return None;
         }
@@ -154,7 +159,7 @@ impl EventLoop {
         let mut info = ClientInfo::new(conn, addr, laddr, fd, unix_ms());
         info.relay = relay;
         let info = Arc::new(info);
-        server.clients.add(info.clone());
+        server.clients.add_reserved(info.clone());
         executor.stats.connections_received.add(1);
         let mut client = Client::new(info, None);
         client.set_flag(ClientFlags::TLS, matches!(socket, Socket::Tls(_)));

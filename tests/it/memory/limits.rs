@@ -604,6 +604,18 @@ fn unix_socket_has_the_configured_group_and_permissions() {
     assert!(refused.contains(reason), "{refused}");
 }
 
+/// Connections that were on their way to another worker did not count.
+#[test]
+fn burst_of_connections_does_not_exceed_maxclients() {
+    let server = Server::start(&["--threads", "16", "--maxclients", "10"]);
+    let mut clients = Vec::new();
+    server.while_stopped(|| clients.extend((0..100).map(|_| server.client())));
+    let is_admitted = |client: &mut Client| {
+        client.send(&["PING"]).is_ok() && client.read().is_ok_and(|it| it.to_string() == "+PONG")
+    };
+    assert_eq!(clients.iter_mut().map(is_admitted).filter(|it| *it).count(), 10);
+}
+
 #[test]
 fn queued_connection_is_accepted_once_file_descriptors_are_available() {
     use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
