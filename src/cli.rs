@@ -20,7 +20,6 @@ use crate::commands::{self, value_types};
 use crate::crash;
 use crate::logging;
 use crate::process;
-use crate::process::limits;
 
 const NO_SENTINEL_MODE: &str = "\
 Tsubame has no Sentinel mode. For automatic failover, use one of the following:
@@ -192,11 +191,6 @@ fn configure(
     crash::install_fault_handlers(&config);
     log_banner(without_arguments);
     config.warn_about_ignored_directives();
-    if let Err(text) = limits::adjust_open_files(&config) {
-        tracing::warn!("{text}");
-        return Err(ExitCode::FAILURE);
-    }
-    limits::watch_maxclients(&config);
     let pid_file = process::PidFile::create(&config);
     Ok(Startup { config, declarations, pid_file })
 }

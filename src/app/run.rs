@@ -30,7 +30,7 @@ use crate::node::cluster::{self, ClusterStartError, PreparedNode, apply_cluster_
 use crate::node::{consensus, shutdown};
 use crate::persistence::checkpoint::{Checkpoint, UsableCheckpoint, close_files};
 use crate::persistence::{self, StartError, reconcile_slots};
-use crate::process;
+use crate::process::{self, limits};
 use crate::replication::{self, become_replica};
 use crate::sentinel;
 use crate::server::tiering::WriteJob;
@@ -66,6 +66,8 @@ pub enum RunError {
     Archive(#[from] archive::StartError),
     #[error("Failed to configure TLS: {0}")]
     Tls(#[from] TlsError),
+    #[error("{0}")]
+    OpenFiles(String),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -89,8 +91,13 @@ pub fn run_with(
     hooks::register(&server);
     shutdown::spawn_signal_thread(server.clone())?;
     process::watch_oom_score_adj(&server.config, logging::is_replica);
+    let open_before = limits::open_files();
     let first = EventLoop::new(0, server.clone(), polls.remove(0))?;
+    // The other event loops will open as many descriptors as the first.
+    let not_yet_open = limits::open_files().saturating_sub(open_before) * polls.len() as u64;
     let services = ServiceThreads::start(&server, node, tier_jobs, checkpoint.is_some())?;
+    limits::reserve_open_files(&server.config, limits::open_files() + not_yet_open)
+        .map_err(RunError::OpenFiles)?;
     server.memory.accounting.share(0).publish();
     server.diagnostics.record_startup_memory(server.memory.accounting.used());
     tracing::info!("Server initialized");
@@ -142,6 +149,7 @@ fn open(config: Arc<Config>, declared: &[UserDeclaration]) -> Result<Opened, Run
         tracing::warn!("Ignoring hash-seed: the hash function is already initialized");
     }
     let threads = config.thread_count();
+    limits::raise_open_files_limit(&config);
     if !config.huge_pages.get() {
         huge_pages::disable();
     }

@@ -11,13 +11,13 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
 use tsubame_base::glob;
 use tsubame_base::protocol::{Args, ParseStatus, Reply, RequestLimits, RespVersion, parse_request};
-use tsubame_config::Config;
 use tsubame_transport::stream::Stream;
 
 use super::commands;
 use super::events::Event;
 use super::service::Sentinel;
 use crate::node::group::uses_tls;
+use crate::process::limits::sentinel_connections_max;
 
 /// The limit for one request. No Sentinel command needs more.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -27,9 +27,6 @@ const READ_BYTES: usize = 1024;
 
 /// The time limit for the TLS handshake, for a required password, and for a client to accept output.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The descriptors that are kept for other uses, and that this port may use in any case.
-const RESERVED_FDS: u64 = 128;
 
 /// The state of one client.
 pub(super) struct Session {
@@ -48,7 +45,7 @@ pub(super) struct Session {
 
 pub(super) async fn serve(sentinel: &Sentinel, socket: TcpStream, id: i64) -> io::Result<()> {
     let (server, peer) = (&sentinel.server, socket.peer_addr()?);
-    if sentinel.connections.load(Relaxed) > connections_max(&server.config) {
+    if sentinel.connections.load(Relaxed) as u64 > sentinel_connections_max(&server.config) {
         socket.writable().await?;
         return socket.try_write(b"-ERR max number of clients reached\r\n").map(drop);
     }
@@ -84,14 +81,6 @@ pub(super) async fn serve(sentinel: &Sentinel, socket: TcpStream, id: i64) -> io
         .await??;
     }
     Ok(())
-}
-
-/// Leaves the descriptors that `maxclients` and the cluster bus need.
-fn connections_max(config: &Config) -> usize {
-    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    let clients = config.maxclients.get() as u64;
-    let spare = files.unwrap_or(u64::MAX).saturating_sub(clients + RESERVED_FDS);
-    spare.max(RESERVED_FDS).min(clients) as usize
 }
 
 impl Session {

@@ -9,5 +9,6 @@ mod idle_connections;
 pub(crate) mod limits;
 mod long_strings;
 pub(crate) mod many_databases;
+mod open_files;
 pub(crate) mod release;
 mod snapshot_copies;
