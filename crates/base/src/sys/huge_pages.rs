@@ -70,6 +70,8 @@ impl HugePagePolicy {
         }
         // Dirty pages count as holes, because they can be released before the next sample.
         let used_arenas = self.peaks.iter().filter(|peak| **peak > 0);
+        // On a host with many CPUs, each worker has an arena.
+        let threshold = used_arenas.clone().count() as u64 * ARENA_HOLES_BYTES;
         let holes = used_arenas.map(|peak| peak + ARENA_HOLES_BYTES).sum::<u64>() - active;
         if used.abs_diff(self.used) >= GROWTH_BYTES {
             // A buffer that is allocated and freed repeatedly reuses dirty pages, and so does not
@@ -78,7 +80,7 @@ impl HugePagePolicy {
             self.growing_until_ms = if has_grown { now_ms + GROWTH_MS } else { 0 };
             (self.used, self.resident) = (used, resident);
         }
-        used > ENABLE_THRESHOLD_BYTES
+        used > threshold.max(ENABLE_THRESHOLD_BYTES)
             && (now_ms < self.growing_until_ms || holes <= active / HOLES_DIVISOR)
     }
 }
@@ -133,6 +135,15 @@ mod tests {
             let used = arenas.iter().map(|[active, _]| active << 20).sum();
             let arenas = arenas.iter().map(|pages| pages.map(|megabytes| megabytes << 20));
             assert_eq!(policy.decide(used, time * GROWTH_MS, arenas), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn many_arenas_need_a_larger_heap() {
+        for (megabytes, expected) in [(1, false), (5, true)] {
+            let arenas = std::iter::repeat_n([megabytes << 20, 0], 64);
+            let used = 64 * (megabytes << 20);
+            assert_eq!(HugePagePolicy::default().decide(used, 0, arenas), expected);
         }
     }
 }
