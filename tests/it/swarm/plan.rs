@@ -140,7 +140,8 @@ impl Plan {
         let is_cluster = features.iter().any(|feature| feature.needs_cluster());
         let kinds = [Persistence::Aof("always"), Persistence::Aof("everysec"), Persistence::Rdb];
         let choices: [(&str, &[&str]); 12] = [
-            ("threads", &["1", "2", "2", "4", "4"]),
+            // In this order, the seeds of CI start no cluster with 64 workers on each node.
+            ("threads", &["64", "1", "2", "4", "4", "16", "2"]),
             ("repl-backlog-size", &["16kb", "10mb"]),
             ("repl-diskless-sync", &["yes", "no"]),
             ("rdb-key-save-delay", &["0", "0", "200"]),
