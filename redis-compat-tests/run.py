@@ -36,6 +36,8 @@ TRAFFIC_COMMANDS = 600
 LINES_SHOWN = 12
 # Use four workers regardless of the number of CPUs.
 CANDIDATE_OPTIONS = ("--threads", "4")
+# This client's standalone run uses the default of a large host instead.
+MANY_WORKERS_CLIENT, MANY_WORKERS = "redis-py", ("--threads", "32")
 DEFAULT_MODES = ["single", "cluster", "traffic"]
 WITH_SENTINEL = [*DEFAULT_MODES, "sentinel"]
 ALL_MODES = [*DEFAULT_MODES, "recorded", "metrics", "sentinel"]
@@ -348,7 +350,9 @@ def main() -> int:
 
     candidate_path, reference_path = options.candidate.resolve(), options.reference.resolve()
     if "single" in modes:
-        run_single(ready, candidate_path, reference_path, results)
+        for overrides, is_many in (((), False), (MANY_WORKERS, True)):
+            if clients := [entry for entry in ready if (entry[0].name == MANY_WORKERS_CLIENT) == is_many]:
+                run_single(clients, candidate_path, overrides, reference_path, results)
     if "cluster" in modes or "traffic" in modes:
         if redis_cli is None:
             results.report("skipped", "cluster", reason="redis-cli not found")
@@ -394,9 +398,9 @@ def candidate_options(reference: Path) -> tuple[str, ...]:
     return CANDIDATE_OPTIONS + (("--extended-redis-compatibility", "no") if "Valkey" in version else ())
 
 
-def run_single(ready, candidate_path: Path, reference_path: Path, results: Results) -> None:
+def run_single(ready, candidate_path: Path, overrides: tuple[str, ...], reference_path: Path, results: Results) -> None:
     try:
-        candidate = topology.single(candidate_path, candidate_options(reference_path))
+        candidate = topology.single(candidate_path, candidate_options(reference_path) + overrides)
     except topology.TopologyError as problem:
         results.report("FAILED", "candidate startup", reason=str(problem))
         return

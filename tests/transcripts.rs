@@ -25,7 +25,7 @@ use tsubame::commands::value_types;
 fn start(identity: &[&str]) -> Server {
     // A connection that moves to another worker gets other variables of a function library.
     let options =
-        ["--notify-keyspace-events", "KEA", "--threads", "2", "--connection-migration", "no"];
+        ["--notify-keyspace-events", "KEA", "--threads", "32", "--connection-migration", "no"];
     // Other servers have only the first option.
     let is_ours = std::env::var_os("TSUBAME_TEST_SERVER").is_none();
     Server::start(&if is_ours { [&options, identity].concat() } else { options[..2].to_vec() })
