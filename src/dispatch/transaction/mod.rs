@@ -13,6 +13,7 @@ pub(super) mod fiber;
 pub(super) mod long_task;
 pub(super) mod offload;
 pub(super) mod script;
+mod thread_pool;
 
 use smallvec::SmallVec;
 use tsubame_base::shard::{KeyspaceAccess, LockTarget, OwnerKind, ShardSet};

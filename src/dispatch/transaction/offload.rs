@@ -9,7 +9,6 @@
 use std::sync::mpsc::{TryRecvError, channel};
 use std::sync::{Arc, OnceLock};
 
-use rayon_core::{ThreadPool, ThreadPoolBuilder};
 use tsubame_base::protocol::Reply;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_storage::keyspace::{Key, Keyspace};
@@ -17,6 +16,7 @@ use tsubame_storage::stats::WorkerStats;
 
 use super::Writes;
 use super::fiber::ResumePolicy;
+use super::thread_pool::{GrowingPool, Reservation};
 use crate::dispatch::blocking;
 use crate::dispatch::call::{Call, apply_client_settings, run_in_context};
 use crate::dispatch::executor::Executor;
@@ -138,12 +138,12 @@ pub(in crate::dispatch) fn run_on_pool<R: Send>(
     work: impl FnOnce() -> R + Send,
 ) -> R {
     let (server, worker_id) = (Arc::clone(&executor.server), executor.worker_id);
-    let Some(pool) = pool(Pool::Offload, server.worker_count()) else { return work() };
+    let Some(reservation) = reserve(Pool::Offload, server.worker_count()) else { return work() };
     let (sender, results) = channel();
     // Memory that the job leaves allocated is charged to the transaction when this function
     // returns.
     let allocated = &TemporaryMemory::default();
-    pool.in_place_scope(|scope| {
+    reservation.threads.in_place_scope(|scope| {
         scope.spawn(move |_| {
             let scratch = server.memory.accounting.scratch_thread(allocated);
             let result = work();
@@ -183,30 +183,27 @@ pub fn spawn_on_pool(
     kind: Pool,
     work: impl FnOnce(&Server) + Send + 'static,
 ) {
-    let Some(pool) = pool(kind, server.worker_count()) else { return work(server) };
+    let Some(reservation) = reserve(kind, server.worker_count()) else { return work(server) };
     let server = Arc::clone(server);
-    pool.spawn(move || {
+    reservation.threads.spawn(move || {
+        let _reservation = reservation;
         let allocated = TemporaryMemory::default();
         let _scratch = server.memory.accounting.scratch_thread(&allocated);
         work(&server);
     });
 }
 
-/// Returns the pool, which is created on first use. A failure is retried on the next call.
-fn pool(kind: Pool, worker_count: usize) -> Option<&'static ThreadPool> {
-    static POOLS: [OnceLock<ThreadPool>; 4] = [const { OnceLock::new() }; 4];
-    let slot = &POOLS[kind as usize];
-    slot.get().or_else(|| {
-        let (name, threads) = match kind {
-            Pool::Offload => ("offload", THREADS_PER_WORKER * worker_count),
-            Pool::Archive => ("archive-query", WAITING_THREADS),
-            Pool::Coordinator => ("cluster-query", WAITING_THREADS + worker_count),
-            Pool::Search => ("search-query", THREADS_PER_WORKER * worker_count + 2),
-        };
-        let builder = ThreadPoolBuilder::new().num_threads(threads);
-        let built = builder.thread_name(move |_| name.to_owned()).build().inspect_err(|error| {
-            tracing::warn!("Failed to start the threads for expensive commands: {error}");
-        });
-        built.ok().map(|pool| slot.get_or_init(|| pool))
-    })
+/// Reserves a place for a job in a pool. Returns `None` if its threads fail to start.
+fn reserve(kind: Pool, worker_count: usize) -> Option<Reservation<'static>> {
+    static POOLS: [OnceLock<GrowingPool>; 4] = [const { OnceLock::new() }; 4];
+    let pool = POOLS[kind as usize].get_or_init(|| match kind {
+        Pool::Offload => GrowingPool::new("offload", THREADS_PER_WORKER * worker_count),
+        Pool::Archive => GrowingPool::new("archive-query", WAITING_THREADS),
+        Pool::Coordinator => GrowingPool::new("cluster-query", WAITING_THREADS + worker_count),
+        Pool::Search => GrowingPool::new("search-query", THREADS_PER_WORKER * worker_count + 2),
+    });
+    let log = |error: &_| {
+        tracing::warn!("Failed to start the threads for expensive commands: {error}");
+    };
+    pool.reserve().inspect_err(log).ok()
 }
