@@ -68,6 +68,8 @@ pub struct MemoryAccounting {
     /// When `untracked` was last corrected, and [`temporary::untracked_releases`] at that time.
     corrected_ms: AtomicU64,
     corrected_releases: AtomicU64,
+    /// Held by the thread that performs a correction which has become due.
+    correcting: Mutex<()>,
     /// The time and value of the last reading.
     reading: Mutex<(u64, MemoryUsage)>,
     /// Frees that are in progress, whose memory is still counted.
@@ -143,6 +145,7 @@ impl MemoryAccounting {
             scratch: Mutex::default(),
             corrected_ms: AtomicU64::new(0),
             corrected_releases: AtomicU64::new(0),
+            correcting: Mutex::default(),
             reading: Mutex::default(),
             frees: Arc::default(),
         };
@@ -227,10 +230,20 @@ impl MemoryAccounting {
     /// Like [`MemoryAccounting::correct`], but skipped if the last correction is less than `age_ms`
     /// old and no untracked thread is known to have freed memory since.
     pub fn correct_if_older(&self, age_ms: u64) {
-        if monotonic_ms() >= self.corrected_ms.load(Ordering::Acquire) + age_ms
-            || self.has_uncorrected_release()
-        {
-            self.correct();
+        let is_due = || {
+            monotonic_ms() >= self.corrected_ms.load(Ordering::Acquire) + age_ms
+                || self.has_uncorrected_release()
+        };
+        self.run_once_if(is_due, || self.correct());
+    }
+
+    /// All evicting workers find a correction due at the same time, but one is enough for them all.
+    fn run_once_if(&self, is_due: impl Fn() -> bool, correct: impl FnOnce()) {
+        if is_due() {
+            let _turn = self.correcting.lock();
+            if is_due() {
+                correct();
+            }
         }
     }
 
@@ -328,6 +341,30 @@ impl OverLimitTimer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn workers_share_a_correction_that_is_due() {
+        const WORKERS: u64 = 8;
+        let (checks, corrections) = (AtomicU64::new(0), AtomicU64::new(0));
+        let accounting = MemoryAccounting::new(1);
+        let is_due = || {
+            let is_due = corrections.load(Ordering::SeqCst) == 0;
+            checks.fetch_add(1, Ordering::SeqCst);
+            is_due
+        };
+        let correct = || {
+            while checks.load(Ordering::SeqCst) < WORKERS {
+                std::thread::yield_now();
+            }
+            corrections.fetch_add(1, Ordering::SeqCst);
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..WORKERS {
+                scope.spawn(|| accounting.run_once_if(is_due, correct));
+            }
+        });
+        assert_eq!(corrections.into_inner(), 1);
+    }
 
     #[test]
     fn time_over_maxmemory_is_counted_once() {
