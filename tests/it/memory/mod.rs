@@ -9,6 +9,7 @@ mod idle_connections;
 pub(crate) mod limits;
 mod long_strings;
 pub(crate) mod many_databases;
+pub(crate) mod many_workers;
 mod open_files;
 pub(crate) mod release;
 mod snapshot_copies;

@@ -18,6 +18,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::admin::http;
 use crate::cluster::nodes::{node_text, wait_for_cluster};
+use crate::memory::many_workers::{MANY_WORKERS, assert_workers_are_small};
 use crate::replication::links::{assert_same_data, fill, info, wait_for as wait_for_replica};
 use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode, free_port, program, wait_until};
 
@@ -195,6 +196,13 @@ fn to_x509_v1(issued: &rcgen::Certificate, authority: &KeyPair) -> Vec<u8> {
     let signature = authority.sign(&body).expect("failed to sign the certificate");
     certificate.signature = BitString::from_bytes(&signature).expect("a valid bit string");
     certificate.to_der().expect("failed to encode the certificate")
+}
+
+#[test]
+fn record_buffers_of_many_workers_are_small() {
+    let ca = TestCa::new();
+    let tls = ca.start(&MANY_WORKERS);
+    assert_workers_are_small(|| ca.connect(tls.port, Some("client")).expect("a handshake"));
 }
 
 /// The test clients do not verify the server certificate.
