@@ -1,51 +1,77 @@
 //! The cache for TLS session resumption (`tls-session-cache-size` and `tls-session-cache-timeout`).
 
-use std::sync::Arc;
+use std::collections::{HashMap, VecDeque};
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rustls::server::{ServerSessionMemoryCache, StoresServerSessions};
+use rustls::server::StoresServerSessions;
+use tsubame_base::sys::Buffer;
 
-/// A session cache with expiry. Each session is stored with its creation time.
-#[derive(Debug)]
+/// A session cache with expiry that grows on demand. That of rustls allocates its whole capacity at
+/// once, which is 2 MB by default.
 pub(super) struct SessionCache {
-    sessions: Arc<ServerSessionMemoryCache>,
+    sessions: Mutex<Sessions>,
+    len_max: usize,
     lifetime: Duration,
-    epoch: Instant,
 }
 
-/// The size of the timestamp that precedes a stored session.
-const TIMESTAMP_BYTES: usize = 8;
+#[derive(Default)]
+struct Sessions {
+    by_key: HashMap<Vec<u8>, (Instant, Vec<u8>)>,
+    /// The creation times and keys, oldest first, including those of sessions that were taken.
+    order: VecDeque<(Instant, Vec<u8>)>,
+}
 
 impl SessionCache {
     pub(super) fn new(len_max: usize, lifetime_seconds: u64) -> Self {
-        let sessions = ServerSessionMemoryCache::new(len_max);
-        Self { sessions, lifetime: Duration::from_secs(lifetime_seconds), epoch: Instant::now() }
+        let lifetime = Duration::from_secs(lifetime_seconds);
+        Self { sessions: Mutex::default(), len_max, lifetime }
     }
 
-    /// Returns the stored session unless it has expired.
-    fn unexpired(&self, stored: &[u8]) -> Option<Vec<u8>> {
-        let (started, session) = stored.split_first_chunk::<TIMESTAMP_BYTES>()?;
-        let started = Duration::from_millis(u64::from_le_bytes(*started));
-        (self.epoch.elapsed() < started + self.lifetime).then(|| session.to_vec())
+    fn lock(&self) -> MutexGuard<'_, Sessions> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn unexpired(&self, (created, session): (Instant, Vec<u8>)) -> Option<Vec<u8>> {
+        (created.elapsed() < self.lifetime).then_some(session)
+    }
+}
+
+impl fmt::Debug for SessionCache {
+    /// Omits all key material.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SessionCache").field("len_max", &self.len_max).finish_non_exhaustive()
     }
 }
 
 impl StoresServerSessions for SessionCache {
     fn put(&self, key: Vec<u8>, session: Vec<u8>) -> bool {
-        let now = self.epoch.elapsed().as_millis() as u64;
-        self.sessions.put(key, [&now.to_le_bytes(), session.as_slice()].concat())
+        let Sessions { by_key, order } = &mut *self.lock();
+        let now = Instant::now();
+        order.push_back((now, key.clone()));
+        by_key.insert(key, (now, session));
+        while let Some((created, key)) = order.front()
+            && (order.len() > self.len_max || now - *created >= self.lifetime)
+        {
+            by_key.remove(key);
+            order.pop_front();
+        }
+        by_key.shrink_if_sparse();
+        order.shrink_if_sparse();
+        true
     }
 
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.unexpired(&self.sessions.get(key)?)
+        self.unexpired(self.lock().by_key.get(key)?.clone())
     }
 
     fn take(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.unexpired(&self.sessions.take(key)?)
+        self.unexpired(self.lock().by_key.remove(key)?)
     }
 
     fn can_cache(&self) -> bool {
-        self.sessions.can_cache()
+        true
     }
 }
 
@@ -64,5 +90,12 @@ mod tests {
         };
         check(60, Some(vec![7, 7]));
         check(0, None);
+    }
+
+    #[test]
+    fn oldest_session_makes_room() {
+        let cache = SessionCache::new(2, 60);
+        (1..=3).for_each(|key| assert!(cache.put(vec![key], vec![7])));
+        assert_eq!([1, 2, 3].map(|key| cache.get(&[key]).is_some()), [false, true, true]);
     }
 }
