@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
 use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
@@ -59,6 +60,14 @@ const UNCHECKED_BYTES: u64 = 16 << 10;
 /// Each eviction cycle also makes room for this much of what reads have expanded.
 const READ_GROWTH_BYTES_PER_CYCLE: u64 = 512;
 
+/// From this number of workers on, they borrow a sampler for each eviction cycle, because its census
+/// takes 8 KB.
+const SHARING_WORKERS_MIN: usize = 16;
+
+/// The samplers that no worker has borrowed: at most one for every four workers.
+#[allow(clippy::vec_box, reason = "a sampler is moved in and out for each cycle")]
+static IDLE_SAMPLERS: Mutex<Vec<Box<Sampler>>> = Mutex::new(Vec::new());
+
 /// A worker's view of the memory limit.
 #[derive(Debug, Default)]
 pub struct EvictionState {
@@ -83,6 +92,8 @@ pub struct EvictionState {
     /// The last check found room for the worker's balance to reach this.
     checked_balance: Option<i64>,
     sampler: Option<Box<Sampler>>,
+    /// The next eviction cycle must take a new census.
+    needs_census: bool,
 }
 
 #[derive(Debug)]
@@ -204,7 +215,7 @@ impl Executor {
     /// Like [`Executor::evict_if_needed`], but with a fresh census. Returns `true` if commands that
     /// need memory must fail.
     pub fn check_oom(&mut self) -> bool {
-        self.invalidate_census();
+        self.eviction.needs_census = true;
         self.evict_if_needed();
         self.eviction.is_oom
     }
@@ -348,10 +359,6 @@ impl Executor {
         .then_some(policy)
     }
 
-    fn invalidate_census(&mut self) {
-        self.eviction.sampler.iter_mut().for_each(|sampler| sampler.census_attempts = 0);
-    }
-
     /// Compacts and evicts until the memory in use is within `max`.
     fn evict_some(&mut self, max: u64) -> Result<(), EvictionStop> {
         if !self.store().is_tiered() && self.check_memory_limit(max)?.is_some() {
@@ -379,12 +386,25 @@ impl Executor {
         policy: MaxmemoryPolicy,
         cycle: impl FnOnce(&mut Self, &mut Sampler, u64) -> Result<(), EvictionStop>,
     ) -> Result<(), EvictionStop> {
-        let sampler = self.eviction.sampler.take().filter(|sampler| sampler.policy == policy);
+        let worker_count = self.server.worker_count();
+        let is_shared = worker_count >= SHARING_WORKERS_MIN;
+        let sampler =
+            if is_shared { IDLE_SAMPLERS.lock().pop() } else { self.eviction.sampler.take() };
+        let sampler = sampler.filter(|sampler| sampler.policy == policy);
         let mut sampler = sampler.unwrap_or_else(|| Sampler::new(policy));
+        if std::mem::take(&mut self.eviction.needs_census) {
+            sampler.census_attempts = 0;
+        }
         (sampler.skipped, sampler.needs_records) = (0, false);
         let start = self.ticks();
         let result = cycle(self, &mut sampler, start);
-        self.eviction.sampler = Some(sampler);
+        if !is_shared {
+            self.eviction.sampler = Some(sampler);
+        } else if let idle = &mut *IDLE_SAMPLERS.lock()
+            && idle.len() < worker_count / 4
+        {
+            idle.push(sampler);
+        }
         self.record_latency("eviction-cycle", start);
         result
     }

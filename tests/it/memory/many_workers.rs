@@ -12,10 +12,38 @@ const COUNTED_BYTES_MAX: u64 = 7 << 20;
 /// Enough to give nearly every worker one.
 const CLIENTS: usize = 128;
 
+const KEYS: usize = 20 * CLIENTS;
+
 #[test]
 fn many_workers_leave_room_for_a_small_cache() {
     let server = Server::start(&[&MANY_WORKERS, UNCOMPRESSED].concat());
     assert_workers_are_small(|| server.client());
+}
+
+#[test]
+fn eviction_state_does_not_grow_with_the_workers() {
+    let options = ["--maxmemory-policy", "allkeys-lru"];
+    let server = Server::start(&[&MANY_WORKERS[..], UNCOMPRESSED, &options].concat());
+    let mut clients: Vec<Client> = (0..CLIENTS).map(|_| server.client()).collect();
+    let value = "v".repeat(500);
+    let mut write = |keys: std::ops::Range<usize>| {
+        for first in keys.step_by(CLIENTS) {
+            for (key, client) in (first..).zip(&mut clients) {
+                client.send(&["SET", &format!("key:{key:06}"), &value]).expect("a connection");
+            }
+            for client in &mut clients {
+                assert_eq!(client.read().expect("a reply").to_string(), "+OK");
+            }
+        }
+    };
+    write(0..KEYS);
+    let client = &mut server.client();
+    let limit = counted_bytes(client);
+    assert_eq!(call(client, &format!("CONFIG SET maxmemory {limit}")), "+OK");
+    write(KEYS..2 * KEYS);
+    // A census for each worker would take the place of 900 keys.
+    let Reply::Int(kept) = client.call(&["DBSIZE"]) else { panic!("DBSIZE returns an integer") };
+    assert!(kept as usize > KEYS - 600, "{kept} of {KEYS} keys are left");
 }
 
 #[test]
