@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use mio::{Poll, Registry, Waker};
 use tsubame_acl::Users;
 use tsubame_base::shard::{Barrier, EXECUTORS_PER_WORKER};
-use tsubame_base::sys::LazyFree;
+use tsubame_base::sys::{LazyFree, share_retained_capacity};
 use tsubame_cluster::ClusterHandle;
 use tsubame_config::Config;
 use tsubame_scripting::Scripting;
@@ -51,6 +51,7 @@ pub(super) struct Parts {
 pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
     let Parts { config, commands, cluster, tiering, tls, users } = parts;
     let threads = polls.len();
+    share_retained_capacity(threads);
     let registries = || polls.iter().map(Poll::registry);
     let mailbox = |registry| Waker::new(registry, EventLoop::wake_token()).map(WorkerMailbox::new);
     let input = |registry: &Registry| registry.try_clone().map(WorkerInput::new);
@@ -79,6 +80,8 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             inputs: registries().map(input).collect::<Result<_, _>>()?,
             handovers: AtomicU64::new(0),
             stats: (0..threads).map(|_| Arc::new(WorkerStats::new(commands.all().len()))).collect(),
+            latencies: commands.all().iter().map(|_| Default::default()).collect(),
+            slot_stats: Default::default(),
             conn_counts: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
             placement: Placement::new(threads).into(),
         },

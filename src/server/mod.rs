@@ -45,7 +45,8 @@ use tsubame_storage::keyspace::{ExpiryPolicy, Store};
 use tsubame_storage::oplog::{DurableOffset, Oplog};
 use tsubame_storage::rdb::PayloadWriter;
 use tsubame_storage::stats::{
-    CommandStats, Counter, Diagnostics, MemoryAccounting, OverLimitTimer, RateMetric, WorkerStats,
+    CommandStats, Counter, Diagnostics, Distribution, Histogram, MemoryAccounting, OverLimitTimer,
+    RateMetric, SlotCounters, WorkerStats,
 };
 use tsubame_transport::tls::Tls;
 
@@ -148,6 +149,9 @@ pub struct Workers {
     /// The number of connections that one worker has passed to another.
     pub handovers: AtomicU64,
     pub stats: Box<[Arc<WorkerStats>]>,
+    /// The shared part of the latency histograms, by command ID.
+    pub latencies: Box<[Histogram]>,
+    pub slot_stats: SlotCounters,
     /// The number of connections of each worker, for assigning new ones.
     pub conn_counts: Box<[AtomicUsize]>,
     pub placement: parking_lot::Mutex<Placement>,
@@ -344,10 +348,20 @@ impl Server {
         self.workers.stats.iter().map(|stats| counter(stats)).sum()
     }
 
+    /// Returns the counters of a command on the workers that have any.
+    pub fn command_stats(&self, id: usize) -> impl Iterator<Item = &CommandStats> {
+        self.workers.stats.iter().filter_map(move |worker| worker.commands.get(id))
+    }
+
+    /// Returns the execution times of a command on all workers.
+    pub fn command_durations(&self, id: usize) -> Distribution {
+        self.workers.latencies[id].sum(self.command_stats(id).map(|stats| &stats.latency))
+    }
+
     /// Returns the statistics of the command with the given ID, summed over all workers.
     pub fn command_totals(&self, id: usize) -> CommandTotals {
         let total = |counter: fn(&CommandStats) -> &Counter| {
-            self.total(|worker| counter(&worker.commands[id]).get())
+            self.command_stats(id).map(|stats| counter(stats).get()).sum::<u64>()
         };
         CommandTotals {
             calls: total(|stats| &stats.calls),

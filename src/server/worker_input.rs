@@ -9,6 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use tsubame_base::sys::os::ReadinessProbe;
 
+use super::Server;
+use crate::session::Message;
+
 /// The input state of one worker.
 #[repr(align(128))]
 pub struct WorkerInput {
@@ -57,5 +60,15 @@ impl WorkerInput {
             || self.incoming.load(Ordering::SeqCst) > 0
             || self.has_input.load(Ordering::SeqCst);
         is_behind.then(|| self.scans() + u64::from(is_scanning) + u64::from(has_events))
+    }
+}
+
+impl Server {
+    /// Posts [`Message::Accepted`] or [`Message::Migrated`] to the worker `to`. The input of the
+    /// connection stays visible, provided that the sending worker is marked as having input.
+    pub fn hand_over(&self, to: usize, message: Message) {
+        self.workers.inputs[to].incoming.fetch_add(1, Ordering::SeqCst);
+        self.post(to, message);
+        self.workers.handovers.fetch_add(1, Ordering::SeqCst);
     }
 }

@@ -13,8 +13,8 @@ use tsubame_base::sys::os;
 
 use crate::tls::{Session, Tls, Transport};
 
-/// Maximum plaintext size of a TLS record. Smaller buffers are joined before they are encrypted.
-const TLS_RECORD_BYTES: usize = 16 * 1024;
+/// Maximum plaintext size of a TLS record.
+const TLS_PAYLOAD_BYTES: usize = 16 * 1024;
 
 /// A connected socket.
 #[derive(Debug)]
@@ -179,12 +179,13 @@ impl Write for Socket {
                 let control = &mut SendAncillaryBuffer::default();
                 Ok(rustix::net::sendmsg(self.as_fd(), bufs, control, os::NO_SIGPIPE)?)
             }
-            (_, [first, ..]) if first.len() >= TLS_RECORD_BYTES => self.write(first),
+            (_, [first, ..]) if first.len() >= TLS_PAYLOAD_BYTES => self.write(first),
             _ => {
-                let mut record = Vec::with_capacity(TLS_RECORD_BYTES);
+                // Small buffers share one TLS record.
+                let mut record = Vec::with_capacity(TLS_PAYLOAD_BYTES);
                 for buf in bufs {
                     record
-                        .extend_from_slice(&buf[..buf.len().min(TLS_RECORD_BYTES - record.len())]);
+                        .extend_from_slice(&buf[..buf.len().min(TLS_PAYLOAD_BYTES - record.len())]);
                 }
                 self.write(&record)
             }

@@ -65,6 +65,10 @@ const FIRST_LISTENER_TOKEN: usize = usize::MAX / 2;
 const READ_BYTES: usize = 32 * 1024;
 /// Maximum number of connections in a round.
 const CONNS_PER_ROUND_MAX: usize = 128;
+/// The workers divide this many slots for readiness events among themselves, within these limits.
+const ALL_EVENTS: usize = 2048;
+const EVENTS_MIN: usize = 48;
+const EVENTS_MAX: usize = 512;
 
 /// How soon a background task, or eviction, is retried after it made no progress.
 const TASK_RETRY_MS: u64 = 1;
@@ -209,7 +213,9 @@ impl EventLoop {
     }
 
     fn serve(&mut self) -> io::Result<()> {
-        let mut readiness = Readiness::default();
+        let events_max =
+            (ALL_EVENTS / self.executor.server.worker_count()).clamp(EVENTS_MIN, EVENTS_MAX);
+        let mut readiness = Readiness::with_capacity(events_max);
         self.input().probe.get_or_init(|| readiness.probe());
         let mut elapsed = Duration::ZERO;
         self.executor.stats.thread.set(os::thread_id().into());
@@ -260,6 +266,7 @@ impl EventLoop {
             if self.log_waiters.len() != self.reported_log_waiters {
                 self.check_log_waiters();
             }
+            self.release_large_buffers();
             self.executor.stats.busy_since.set(0);
             elapsed = self.record_iteration(start, commands);
         }
@@ -529,7 +536,7 @@ impl EventLoop {
     /// number of queue entries consumed.
     fn read_ready_conns(&mut self, max: usize) -> usize {
         let mut count = 0;
-        while count < max.min(CONNS_PER_ROUND_MAX) && self.round.spare_input().len() >= READ_BYTES {
+        while count < max.min(CONNS_PER_ROUND_MAX) && self.round.input_room() >= READ_BYTES {
             let Some(token) = self.ready.pop_front() else { break };
             count += 1;
             match self.conns.get_mut(token) {
@@ -599,9 +606,7 @@ impl EventLoop {
             let result = if has_buffered_input {
                 conn.read_into_query_buffer()
             } else {
-                let space = self.round.spare_input();
-                let wanted = READ_BYTES.min(space.len());
-                conn.read_into(&mut space[..wanted])
+                self.round.receive(conn, READ_BYTES)
             };
             self.executor.stats.reads.add(1);
             match result {

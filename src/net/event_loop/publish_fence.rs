@@ -10,7 +10,7 @@ use std::any::Any;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Weak};
 
-use tsubame_base::sys::os::{EVENTS_MAX, Readiness, have_events};
+use tsubame_base::sys::os::{Readiness, have_events};
 use tsubame_storage::keyspace::NotifyClass;
 
 use super::EventLoop;
@@ -36,8 +36,8 @@ pub(super) struct Fences {
     held: Vec<HeldFence>,
     /// The tick at which the last passed fence started.
     passed_at: u64,
-    /// The last wait may have left events in the poll.
-    is_scan_partial: bool,
+    /// Number of further waits that return the events which the last one may have left in the poll.
+    remaining_scans: usize,
 }
 
 struct PendingFence {
@@ -112,7 +112,11 @@ impl EventLoop {
     /// Discards the events of a wait, whose connections are now in the queue of ready ones.
     #[inline]
     pub(super) fn finish_scan(&mut self, readiness: &mut Readiness) {
-        self.fences.is_scan_partial = readiness.count() == EVENTS_MAX;
+        // The poll returns events in their order of arrival.
+        self.fences.remaining_scans = match readiness.is_full() {
+            true => self.conns.len().div_ceil(readiness.count()),
+            false => 0,
+        };
         if readiness.count() > 0 {
             self.input().set_has_input(true);
             self.input().record_scan();
@@ -120,15 +124,7 @@ impl EventLoop {
         }
     }
 
-    /// Passes a connection to the worker `to`, which must call [`Self::finish_handover`]. Fences
-    /// can see its input all the time, provided that this worker is marked as having input.
-    pub(super) fn hand_over(&self, to: usize, message: Message) {
-        let server = &self.executor.server;
-        server.workers.inputs[to].incoming.fetch_add(1, Ordering::SeqCst);
-        server.post(to, message);
-        server.workers.handovers.fetch_add(1, Ordering::SeqCst);
-    }
-
+    /// Takes a connection from [`Server::hand_over`].
     pub(super) fn finish_handover(&self) {
         self.input().set_has_input(true);
         self.input().incoming.fetch_sub(1, Ordering::SeqCst);
@@ -152,15 +148,13 @@ impl EventLoop {
 
     fn release_fences(&mut self) {
         let continuations = if self.needs_continuation() { CONTINUATIONS_MAX } else { 0 };
-        // The poll returns events in their order of arrival.
-        let partial_scans =
-            if self.fences.is_scan_partial { self.conns.len().div_ceil(EVENTS_MAX) } else { 0 };
+        let extra = continuations + self.fences.remaining_scans;
         let scans = self.input().scans();
         self.fences.held.retain_mut(|fence| {
             fence.iterations += 1;
             // The wait of the first iteration may have preceded the fence.
             let needed = 1 + usize::from(fence.scans > scans);
-            fence.iterations < needed + continuations + partial_scans
+            fence.iterations < needed + extra
         });
     }
 

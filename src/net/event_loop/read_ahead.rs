@@ -5,7 +5,7 @@
 
 use std::io::ErrorKind;
 
-use super::EventLoop;
+use super::{EventLoop, READ_BYTES};
 use crate::net::conn::ConnState;
 use crate::server::command::WaitReason;
 
@@ -41,7 +41,7 @@ impl EventLoop {
             ConnState::Waiting(WaitReason::Pause) if conn.is_in_blocking_command => {}
             _ => return false,
         }
-        match conn.read_ahead() {
+        match conn.read_ahead(READ_BYTES) {
             Ok(1..) if !conn.is_over_input_limit(&self.executor) => {
                 conn.publish_query_buffer_stats();
                 conn.update_memory_usage(&self.executor.server.clients);

@@ -147,7 +147,7 @@ impl EventLoop {
         server.workers.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
         server.workers.conn_counts[to].fetch_add(1, Ordering::Relaxed);
         self.executor.stats.migrated_connections.add(1);
-        migration.complete(to, || self.hand_over(to, Message::Migrated(conn)));
+        migration.complete(to, || server.hand_over(to, Message::Migrated(conn)));
         true
     }
 }

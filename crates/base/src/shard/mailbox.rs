@@ -6,7 +6,7 @@ use std::iter::Peekable;
 use super::sync::{AtomicBool, Mutex, Ordering, fence, with_lock};
 
 /// The capacity that a mailbox retains after a burst of messages.
-const RETAINED_MESSAGES: usize = 1024;
+const RETAINED_MESSAGES: usize = 32;
 
 /// Wakes a sleeping worker. The server uses `mio::Waker`.
 pub trait Wake {

@@ -1,9 +1,9 @@
 //! Per-worker counters that any thread can read.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::histogram::Histogram;
-use super::slots::SlotCounters;
+use super::histogram::LocalHistogram;
 
 /// A counter with a single writer. It is updated with a plain load and store instead of an atomic
 /// read-modify-write.
@@ -14,6 +14,11 @@ impl Counter {
     #[inline]
     pub fn add(&self, n: u64) {
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(n), Ordering::Relaxed);
+    }
+
+    /// Like [`Counter::add`], for a counter that has several writers.
+    pub(super) fn add_shared(&self, n: u64) {
+        self.0.fetch_add(n, Ordering::Relaxed);
     }
 
     pub fn sub(&self, n: u64) {
@@ -64,7 +69,35 @@ pub struct CommandStats {
     /// Calls that ran and replied with an error.
     pub failed: Counter,
     /// Distribution of execution times.
-    pub latency: Histogram,
+    pub latency: LocalHistogram,
+}
+
+/// The number of commands whose counters are allocated together.
+const GROUP_LEN: usize = 4;
+
+/// The counters of all commands on one worker, by command ID. Indexing allocates them, because an
+/// application uses few commands. Other threads use [`CommandStatsTable::get`].
+#[derive(Debug, Default)]
+pub struct CommandStatsTable(Box<[OnceLock<Box<[CommandStats; GROUP_LEN]>>]>);
+
+impl CommandStatsTable {
+    /// Returns `None` only if the worker has never counted the command.
+    pub fn get(&self, id: usize) -> Option<&CommandStats> {
+        self.0[id / GROUP_LEN].get().map(|group| &group[id % GROUP_LEN])
+    }
+
+    fn used(&self) -> impl Iterator<Item = &CommandStats> {
+        self.0.iter().filter_map(OnceLock::get).flat_map(|group| group.iter())
+    }
+}
+
+impl std::ops::Index<usize> for CommandStatsTable {
+    type Output = CommandStats;
+
+    #[inline]
+    fn index(&self, id: usize) -> &CommandStats {
+        &self.0[id / GROUP_LEN].get_or_init(Box::default)[id % GROUP_LEN]
+    }
 }
 
 /// What some calls have added to [`CommandStats`].
@@ -97,9 +130,7 @@ macro_rules! worker_stats {
         #[repr(align(128))]
         pub struct WorkerStats {
             $($(#[$doc])* pub $name: Counter,)*
-            /// Indexed by command ID.
-            pub commands: Box<[CommandStats]>,
-            pub slots: SlotCounters,
+            pub commands: CommandStatsTable,
             /// Changes since the last save. Not reset by `CONFIG RESETSTAT`.
             pub dirty: Counter,
             /// The operating system's ID of the worker thread.
@@ -112,8 +143,7 @@ macro_rules! worker_stats {
             /// Resets the counters for `CONFIG RESETSTAT`.
             pub fn reset(&self) {
                 $(self.$name.reset();)*
-                self.slots.reset();
-                for command in &self.commands {
+                for command in self.commands.used() {
                     command.calls.reset();
                     command.ticks.reset();
                     command.rejected.reset();
@@ -235,10 +265,8 @@ impl WorkerStats {
     }
 
     pub fn new(commands: usize) -> Self {
-        Self {
-            commands: (0..commands).map(|_| CommandStats::default()).collect(),
-            ..Self::default()
-        }
+        let groups = (0..commands.div_ceil(GROUP_LEN)).map(|_| OnceLock::new()).collect();
+        Self { commands: CommandStatsTable(groups), ..Self::default() }
     }
 }
 

@@ -21,9 +21,6 @@ pub use linux::*;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 pub use portable::*;
 
-/// Maximum number of events that one wait returns.
-pub const EVENTS_MAX: usize = 512;
-
 /// Returns for each selector whether it has events, without consuming them or waiting. After an
 /// error, none has any.
 pub fn have_events<'a>(selectors: impl Iterator<Item = &'a mio::Registry>) -> SmallVec<[bool; 64]> {

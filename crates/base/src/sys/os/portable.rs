@@ -18,7 +18,7 @@ use rustix::net::{AddressFamily, SendFlags, SocketType};
 use rustix::process::{Signal, getpid, getppid, kill_process};
 use rustix::time::ClockId;
 
-use super::{EVENTS_MAX, Ready};
+use super::Ready;
 use crate::sys::allocator;
 
 pub const MULTIPLEXING_API: &str = "mio";
@@ -46,13 +46,11 @@ impl ReadinessProbe {
     }
 }
 
-impl Default for Readiness {
-    fn default() -> Self {
-        Self { events: mio::Events::with_capacity(EVENTS_MAX), has_events: Arc::default() }
-    }
-}
-
 impl Readiness {
+    pub fn with_capacity(events: usize) -> Self {
+        Self { events: mio::Events::with_capacity(events), has_events: Arc::default() }
+    }
+
     pub fn probe(&self) -> ReadinessProbe {
         ReadinessProbe(self.has_events.clone())
     }
@@ -68,6 +66,10 @@ impl Readiness {
 
     pub fn count(&self) -> usize {
         self.events.iter().count()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.count() == self.events.capacity()
     }
 
     pub fn clear(&mut self) {

@@ -22,7 +22,7 @@ macro_rules! check_implementation {
             }
 
             fn next_event(poll: &mut Poll) -> Ready {
-                let mut readiness = os::Readiness::default();
+                let mut readiness = os::Readiness::with_capacity(1);
                 readiness.wait(poll, Duration::from_secs(60)).expect("a valid poll");
                 readiness.iter().next().expect("an event before the timeout")
             }
@@ -30,7 +30,7 @@ macro_rules! check_implementation {
             #[test]
             fn event_is_visible_in_the_poll_and_then_through_the_probe() {
                 let (listener, mut poll) = listen();
-                let mut readiness = os::Readiness::default();
+                let mut readiness = os::Readiness::with_capacity(1);
                 let probe = readiness.probe();
                 let state = |poll: &Poll| {
                     let is_queued = crate::sys::os::have_events([poll.registry()].into_iter())[0];

@@ -15,7 +15,7 @@ use nix::libc;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::net::{SendFlags, Shutdown};
 
-use crate::sys::os::{EVENTS_MAX, Ready};
+use crate::sys::os::Ready;
 
 /// The value of `multiplexing_api` in `INFO`.
 pub const MULTIPLEXING_API: &str = "epoll";
@@ -30,9 +30,9 @@ pub const NO_SIGPIPE: SendFlags = SendFlags::NOSIGNAL;
 ///
 /// This makes the raw system call on the descriptor of mio's `Poll`. The libc wrapper is a thread
 /// cancellation point, which adds a call on entry and on exit in a multi-threaded process.
-#[derive(Default)]
 pub struct Readiness {
-    buffer: Arc<EventBuffer>,
+    /// Never empty.
+    buffer: Arc<[Event]>,
     len: usize,
 }
 
@@ -40,26 +40,22 @@ pub struct Readiness {
 ///
 /// A thread can be preempted after the kernel has removed events from its poll, and before the
 /// system call returns. The probe therefore reads the buffer that the kernel writes to.
-pub struct ReadinessProbe(Arc<EventBuffer>);
+pub struct ReadinessProbe(Arc<[Event]>);
 
-#[repr(C, align(64))]
-struct EventBuffer(UnsafeCell<[libc::epoll_event; EVENTS_MAX]>);
+#[repr(C, align(4))]
+struct Event(UnsafeCell<libc::epoll_event>);
 
-// SAFETY: only the one `Readiness` writes to the buffer. Other threads use `first_flags`.
-unsafe impl Sync for EventBuffer {}
+const _: () = assert!(size_of::<Event>() == size_of::<libc::epoll_event>());
 
-impl Default for EventBuffer {
-    fn default() -> Self {
-        Self(UnsafeCell::new([libc::epoll_event { events: 0, u64: 0 }; EVENTS_MAX]))
-    }
-}
+// SAFETY: only the one `Readiness` writes to an event. Other threads use `flags`.
+unsafe impl Sync for Event {}
 
-impl EventBuffer {
-    /// Returns the flags of the first event. The kernel reports no event without flags.
+impl Event {
+    /// The kernel reports no event without flags.
     #[inline]
-    fn first_flags(&self) -> &AtomicU32 {
-        // SAFETY: an event starts with its flags, and the buffer is aligned. All writes to them
-        // are atomic or made by the kernel.
+    fn flags(&self) -> &AtomicU32 {
+        // SAFETY: an event is aligned, and starts with its flags. All writes to them are atomic or
+        // made by the kernel.
         unsafe { AtomicU32::from_ptr(self.0.get().cast()) }
     }
 }
@@ -67,11 +63,17 @@ impl EventBuffer {
 impl ReadinessProbe {
     /// Returns `true` from the moment that a wait takes events until [`Readiness::clear`].
     pub fn has_events(&self) -> bool {
-        self.0.first_flags().load(Ordering::SeqCst) != 0
+        self.0[0].flags().load(Ordering::SeqCst) != 0
     }
 }
 
 impl Readiness {
+    /// Creates a buffer for up to `events` events per wait.
+    pub fn with_capacity(events: usize) -> Self {
+        let event = |_| Event(UnsafeCell::new(libc::epoll_event { events: 0, u64: 0 }));
+        Self { buffer: (0..events.max(1)).map(event).collect(), len: 0 }
+    }
+
     pub fn probe(&self) -> ReadinessProbe {
         ReadinessProbe(self.buffer.clone())
     }
@@ -82,19 +84,11 @@ impl Readiness {
         self.clear();
         let timeout_ms = timeout.saturating_add(Duration::from_nanos(999_999)).as_millis();
         let timeout_ms = libc::c_int::try_from(timeout_ms).unwrap_or(libc::c_int::MAX);
-        let (fd, events) = (poll.as_raw_fd(), self.buffer.0.get());
+        let (fd, events, max) = (poll.as_raw_fd(), self.buffer.as_ptr(), self.buffer.len());
         let no_mask = std::ptr::null::<libc::sigset_t>();
-        // SAFETY: the buffer has room for `EVENTS_MAX` events, and no reference to them exists.
+        // SAFETY: the buffer consists of `max` cells, and no reference to their contents exists.
         let count = unsafe {
-            libc::syscall(
-                libc::SYS_epoll_pwait,
-                fd,
-                events,
-                EVENTS_MAX,
-                timeout_ms,
-                no_mask,
-                0usize,
-            )
+            libc::syscall(libc::SYS_epoll_pwait, fd, events, max, timeout_ms, no_mask, 0usize)
         };
         match usize::try_from(count).map_err(|_| io::Error::last_os_error()) {
             Ok(count) => self.len = count,
@@ -104,24 +98,30 @@ impl Readiness {
         Ok(())
     }
 
-    /// Returns the number of events, which is at most [`EVENTS_MAX`].
+    /// Returns the number of events.
     #[inline]
     pub fn count(&self) -> usize {
         self.len
+    }
+
+    /// Returns `true` if the poll may have had more events.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.len == self.buffer.len()
     }
 
     /// Discards the events.
     #[inline]
     pub fn clear(&mut self) {
         self.len = 0;
-        self.buffer.first_flags().store(0, Ordering::Release);
+        self.buffer[0].flags().store(0, Ordering::Release);
     }
 
     #[inline]
     pub fn iter(&self) -> impl Iterator<Item = Ready> + '_ {
-        // SAFETY: writing to the buffer requires `&mut self`.
-        let events = unsafe { &*self.buffer.0.get() };
-        events[..self.len].iter().map(|event| {
+        self.buffer[..self.len].iter().map(|event| {
+            // SAFETY: writing to the buffer requires `&mut self`.
+            let event = unsafe { *event.0.get() };
             let flags = EventFlags::from_bits_retain(event.events);
             let has = |wanted: EventFlags| flags.intersects(wanted);
             let read_closed = has(EventFlags::HUP | EventFlags::RDHUP);
