@@ -24,7 +24,9 @@ struct Sessions {
 }
 
 impl SessionCache {
+    /// A `len_max` of 0 means no limit.
     pub(super) fn new(len_max: usize, lifetime_seconds: u64) -> Self {
+        let len_max = if len_max == 0 { usize::MAX } else { len_max };
         let lifetime = Duration::from_secs(lifetime_seconds);
         Self { sessions: Mutex::default(), len_max, lifetime }
     }
@@ -94,8 +96,10 @@ mod tests {
 
     #[test]
     fn oldest_session_makes_room() {
-        let cache = SessionCache::new(2, 60);
-        (1..=3).for_each(|key| assert!(cache.put(vec![key], vec![7])));
-        assert_eq!([1, 2, 3].map(|key| cache.get(&[key]).is_some()), [false, true, true]);
+        for (len_max, expected) in [(2, [false, true, true]), (0, [true; 3])] {
+            let cache = SessionCache::new(len_max, 60);
+            (1..=3).for_each(|key| assert!(cache.put(vec![key], vec![7])));
+            assert_eq!([1, 2, 3].map(|key| cache.get(&[key]).is_some()), expected);
+        }
     }
 }
