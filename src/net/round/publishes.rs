@@ -8,6 +8,7 @@ use super::window::WINDOW_MAX;
 use crate::dispatch::{Executor, Restrictions, run_publish};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
+use crate::session::ClientFlags;
 
 impl Round {
     /// Runs the `PUBLISH` requests that start at index `first`. Returns their number, which is 0 if
@@ -26,6 +27,8 @@ impl Round {
         if pipeline.stopped.is_some()
             || !command.spec.keys.is_empty()
             || !client.can_use_fast_path()
+            // Tracking has state that each command changes, and messages between the replies.
+            || client.flags.intersects(ClientFlags::TRACKING)
             || !client.is_unrestricted()
             || client.is_killed()
             || client.info.has_pending_pushes()

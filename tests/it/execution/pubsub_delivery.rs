@@ -170,6 +170,19 @@ fn publisher_does_not_wait_for_a_blocked_or_paused_subscriber() {
     assert_eq!(script.to_string(), ":1");
 }
 
+#[test]
+fn publish_uses_up_client_caching() {
+    let server = start(&[]);
+    let [mut reader, mut writer] = [(); 2].map(|()| server.client());
+    call(&mut reader, "HELLO 3");
+    publish(
+        &mut reader,
+        &["CLIENT TRACKING ON OPTOUT", "CLIENT CACHING NO", "PUBLISH a b", "GET key"],
+    );
+    assert_replies(&mut writer, &[("SET key 1", "+OK")]);
+    assert_eq!(call(&mut reader, "PING"), r#">["invalidate", ["key"]]"#);
+}
+
 /// Regression test: above 256 subscribers per worker, each message was sent by itself.
 #[test]
 fn burst_reaches_many_subscribers_in_order_and_in_few_writes() {
