@@ -52,11 +52,11 @@ pub fn raise_open_files_limit(config: &Config) {
 
 /// Returns the number of descriptors that the process has open.
 pub fn open_files() -> u64 {
-    match ["/proc/self/fd", "/dev/fd"].into_iter().find_map(|path| std::fs::read_dir(path).ok()) {
+    match std::fs::read_dir("/dev/fd") {
         // One of them is the directory.
-        Some(entries) => entries.count().saturating_sub(1) as u64,
+        Ok(entries) => entries.count().saturating_sub(1) as u64,
         // A new descriptor gets the lowest free number.
-        None => match rustix::io::dup(std::io::stderr()) {
+        Err(_) => match rustix::io::dup(std::io::stderr()) {
             Ok(fd) => std::os::fd::AsRawFd::as_raw_fd(&fd) as u64,
             Err(_) => soft_limit(),
         },
