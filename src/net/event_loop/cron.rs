@@ -19,6 +19,9 @@ const CLIENTS_PER_TICK_MIN: usize = 5;
 /// From this number of workers on, their large buffers would take a notable part of a small cache.
 const MANY_WORKERS: usize = 8;
 
+/// A cache is small if it has at most this much `maxmemory` for each worker.
+const SMALL_CACHE_BYTES_PER_WORKER: u64 = 4 << 20;
+
 /// Returns `true` if a deadline that was set at most one second ahead has passed. One that is
 /// further ahead counts as passed, because the system clock has been set back.
 pub(super) fn is_due(deadline_ms: u64, now_ms: u64) -> bool {
@@ -125,8 +128,9 @@ impl EventLoop {
     #[inline]
     pub(super) fn release_large_buffers(&mut self) {
         let server = &self.executor.server;
+        let small_cache = 1..=server.worker_count() as u64 * SMALL_CACHE_BYTES_PER_WORKER;
         if server.worker_count() >= MANY_WORKERS
-            && server.config.maxmemory.get() != 0
+            && small_cache.contains(&server.config.maxmemory.get())
             && self.ready.is_empty()
         {
             let mut check = CapacityCheck::before_sleep();
