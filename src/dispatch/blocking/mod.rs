@@ -77,7 +77,7 @@ pub(super) enum ColdPolicy {
 
 /// Blocks the client and registers it in the shards of its keys, which must be latched. `start` is
 /// the tick at which the command started.
-pub(super) fn block_client(call: &mut Call<'_>, request: BlockRequest, start: u64) {
+pub(super) fn block_client(call: &mut Call<'_>, mut request: BlockRequest, start: u64) {
     let Call { ref mut executor, ref mut client, command, args, origin, .. } = *call;
     if matches!(origin, Origin::BlockedClient { .. }) {
         // The command was retried for a blocked client and would block again. Keep the existing
@@ -91,6 +91,7 @@ pub(super) fn block_client(call: &mut Call<'_>, request: BlockRequest, start: u6
     let handle = Arc::new(BlockHandle::new(number));
     let mut keys: Vec<KeyId> = command.key_names(*args).map(|key| key.id()).collect();
     keys.shrink_to_fit();
+    request.keys.shrink_to_fit();
     let shards = executor.shards_of(&keys);
     let owned_args = Arc::new(request.args.unwrap_or_else(|| OwnedArgs::copy(args)));
     let spent_ticks = executor.ticks().wrapping_sub(start);
