@@ -63,6 +63,8 @@ pub(super) struct Conn {
     pub(super) fenced_bytes: u64,
     /// Identifies the last publish fence that it had to wait for.
     pub(super) fence_started_at: u64,
+    /// Its next round continues the pipeline that a fence has interrupted, even if replies are held.
+    pub(super) has_passed_fence: bool,
     /// The command at which it last stopped is a blocking one.
     pub(super) is_in_blocking_command: bool,
     pub(super) usage: Usage,
@@ -168,6 +170,7 @@ impl Conn {
             has_backpressure: false,
             fenced_bytes: 0,
             fence_started_at: 0,
+            has_passed_fence: false,
             is_in_blocking_command: false,
             usage: Usage::default(),
             query_peak: 0,

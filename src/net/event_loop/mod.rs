@@ -541,7 +541,10 @@ impl EventLoop {
             count += 1;
             match self.conns.get_mut(token) {
                 Some(conn) if conn.state == ConnState::Queued => {
-                    if conn.is_held() && !std::mem::take(&mut conn.hold.has_released_prefix) {
+                    if !std::mem::take(&mut conn.has_passed_fence)
+                        && conn.is_held()
+                        && !std::mem::take(&mut conn.hold.has_released_prefix)
+                    {
                         // The wait can be long, so it must not hold up the queue of a key.
                         conn.client.take_retry_state();
                         conn.client.cold_reads = None;

@@ -287,7 +287,8 @@ impl EventLoop {
     }
 
     fn resume_publisher(&mut self, token: usize) {
-        self.conns[token].fenced_bytes = received_bytes(&self.conns[token]);
+        let conn = &mut self.conns[token];
+        (conn.fenced_bytes, conn.has_passed_fence) = (received_bytes(conn), true);
         self.resume(token, WaitReason::Fence);
     }
 

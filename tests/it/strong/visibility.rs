@@ -197,6 +197,17 @@ fn messages_wait_for_earlier_writes_on_every_node() {
     }
 }
 
+/// The `SUBSCRIBE` makes the `PUBLISH` wait for a fence, after the reply of `SET` has been held.
+#[test]
+fn fence_does_not_make_the_rest_of_a_pipeline_wait_for_a_commit() {
+    let cluster = Cluster::start(1, 3, "--cluster-node-timeout 600000");
+    let _subscriber = subscribe(&cluster, 0);
+    cluster.nodes[2].while_stopped(|| {
+        let _client = send(&cluster, "SET key 1\r\nPUBLISH channel 1\r\nSUBSCRIBE last");
+        cluster.wait_for_reply(0, "PUBSUB CHANNELS la*", r#"["last"]"#);
+    });
+}
+
 #[test]
 fn subscriber_gets_messages_after_its_held_reply() {
     let cluster = Cluster::start(1, 3, "--cluster-node-timeout 120000");
