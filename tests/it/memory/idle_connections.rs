@@ -12,13 +12,14 @@ const CONNECTIONS: u64 = 10_000;
 /// server.
 const OTHER_FILES: u64 = 100;
 
+/// Leaves out the pages of the program, which the server releases some time after its start.
 fn rss_bytes(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
         .expect("the server should be running");
     let line = status
         .lines()
-        .find(|line| line.starts_with("VmRSS:"))
-        .expect("the status should have VmRSS");
+        .find(|line| line.starts_with("RssAnon:"))
+        .expect("the status should have RssAnon");
     let kib: u64 = line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("a number");
     kib * 1024
 }
