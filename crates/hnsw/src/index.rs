@@ -494,6 +494,11 @@ mod tests {
     /// Rounding puts some of these vectors at a distance from themselves.
     #[test]
     fn copies_do_not_hide_the_others_with_cosine() {
+        // Each graph has other levels. One in four fell apart when copies replaced ring links.
+        (0..16).for_each(|_| check_graph_with_copies());
+    }
+
+    fn check_graph_with_copies() {
         let (format, range) = (format(Float32, 12, Metric::Cosine), (-1.0, 2.0));
         let mut all = vectors(format, range, COUNT);
         let inexact = all.iter().filter(|it| format.distance(it, it) > 0.0).take(5);

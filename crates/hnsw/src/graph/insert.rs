@@ -25,7 +25,13 @@ impl Graph {
         if let Some(equal) = equal {
             self.push(0);
             self.raise_entry(level);
-            return self.enter_ring(id, equal, 0);
+            let successor = self.row(equal, 0)[SUCCESSOR];
+            self.enter_ring(id, equal, 0);
+            // Insertions do not search through copies, and this may have been the only other path.
+            if !vectors.point(successor).is_equivalent(target) {
+                self.try_link(equal, successor, 0);
+            }
+            return;
         }
         self.push(level);
         for (layer, candidates) in layers.iter().enumerate() {
