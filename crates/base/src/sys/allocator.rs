@@ -22,10 +22,8 @@ pub fn usage() -> [u64; 4] {
     let read = |value: Result<usize, _>| value.unwrap_or(0) as u64;
     // jemalloc reports free blocks in thread caches as allocated. Index 4096 means all arenas.
     let cached = read_ctl(b"stats.arenas.4096.tcache_bytes").unwrap_or(0) as u64;
-    // It also includes the table of each thread's cache, unlike the rest of its metadata.
-    let metadata = read_ctl(b"stats.arenas.4096.internal").unwrap_or(0) as u64;
     [
-        read(stats::allocated::read()).saturating_sub(cached + metadata),
+        read(stats::allocated::read()).saturating_sub(cached),
         read(stats::active::read()),
         read(stats::resident::read()),
         read(stats::retained::read()),
