@@ -84,9 +84,7 @@ impl PubSub {
 
     /// Records that a script has published a message.
     pub fn record_script_publish(&self) {
-        if !self.has_script_published() {
-            self.has_script_published.store(true, Ordering::Relaxed);
-        }
+        self.has_script_published.store(true, Ordering::Relaxed);
     }
 
     /// Returns `true` if a script has ever published a message.

@@ -2,15 +2,19 @@
 //!
 //! Input is first visible in the worker's poll, then in its buffer of events, and then through a
 //! flag. Each stage is set before the previous one is cleared, and readers check them in that
-//! order. `net::event_loop::publish_fence` is the only user.
+//! order. See `net::event_loop::publish_fence`.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use tsubame_base::sys::os::ReadinessProbe;
 
 use super::Server;
 use crate::session::Message;
+
+/// Limits [`Server::wait_for_subscriptions`], because a worker may be waiting for its caller.
+const BLOCKING_FENCE_MAX: Duration = Duration::from_millis(50);
 
 /// The input state of one worker.
 #[repr(align(128))]
@@ -64,6 +68,20 @@ impl WorkerInput {
 }
 
 impl Server {
+    /// Blocks the worker `me` until the others have executed the subscriptions that have arrived.
+    /// For a message whose request has passed no publish fence.
+    #[cold]
+    pub fn wait_for_subscriptions(&self, me: usize) {
+        let (guard, start) = (Arc::new(()), Instant::now());
+        for (worker, input) in self.workers.inputs.iter().enumerate().filter(|(id, _)| *id != me) {
+            let scans = input.scans_needed(true).unwrap_or(0);
+            self.post(worker, Message::Fence { scans, guard: guard.clone() });
+        }
+        while Arc::strong_count(&guard) > 1 && start.elapsed() < BLOCKING_FENCE_MAX {
+            std::thread::sleep(Duration::from_micros(50));
+        }
+    }
+
     /// Posts [`Message::Accepted`] or [`Message::Migrated`] to the worker `to`. The input of the
     /// connection stays visible, provided that the sending worker is marked as having input.
     pub fn hand_over(&self, to: usize, message: Message) {

@@ -167,7 +167,11 @@ fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> Comman
     } else {
         // Inside a transaction or script, the message is delivered when that commits. A client
         // may subscribe until then.
-        if cx.client.flags.intersects(ClientFlags::PROXY) {
+        if cx.client.flags.intersects(ClientFlags::PROXY)
+            && !server.messaging.pubsub.has_script_published()
+        {
+            // Scripts pass a fence only from now on.
+            server.wait_for_subscriptions(cx.worker);
             server.messaging.pubsub.record_script_publish();
         }
         let receivers = server.messaging.pubsub.receivers(is_sharded, channel);

@@ -159,6 +159,8 @@ fn publisher_does_not_wait_for_a_blocked_or_paused_subscriber() {
     let [mut blocked, mut paused, mut publisher] = [(); 3].map(|()| server.client());
     send(&mut blocked, &["BLPOP queue 0", "SUBSCRIBE room"]);
     wait_for_blocked(&mut publisher, "1");
+    // After this, every script passes a fence.
+    assert_eq!(call(&mut publisher, "EVAL return(redis.call('PUBLISH','room','a')) 0"), ":0");
     assert_replies(
         &mut publisher,
         &[("PUBLISH room a", ":0"), ("CLIENT PAUSE 600000 WRITE", "+OK")],
