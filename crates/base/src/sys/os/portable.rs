@@ -145,6 +145,10 @@ pub fn release_code_pages() {}
 
 pub fn release_huge_page_tails() {}
 
+pub fn cgroup_memory_limit() -> Option<u64> {
+    None
+}
+
 pub fn unmap_large_blocks_when_freed() {}
 
 pub fn thread_id() -> u32 {

@@ -1,10 +1,12 @@
 //! The implementations for Linux. Their documentation applies to the fallbacks too.
 
+mod cgroup;
 mod memory;
 mod net;
 mod process;
 mod threads;
 
+pub use cgroup::*;
 pub use memory::*;
 pub use net::*;
 pub use process::*;
