@@ -267,6 +267,7 @@ impl Field {
     }
 
     /// Returns the size of the allocation in bytes.
+    #[inline]
     pub fn heap_bytes(&self) -> usize {
         self.header().total_len()
     }

@@ -11,6 +11,7 @@
 //! # Invariants
 //! - Field names are unique.
 //! - `volatile_count` of [`FieldTable`] is the number of fields with an expiry time.
+//! - Its `field_bytes` is the sum of the sizes of the fields.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -78,6 +79,7 @@ const _: () = assert!(size_of::<Hash>() <= 16);
 pub struct FieldTable {
     table: Table<Field>,
     volatile_count: usize,
+    field_bytes: usize,
     undo_log: UndoLog<UndoRecord, TableSnapshot>,
 }
 
@@ -115,7 +117,19 @@ impl FieldTable {
         &self.table
     }
 
+    /// Returns the total size of the fields in bytes, without the table.
+    #[inline]
+    pub fn field_bytes(&self) -> usize {
+        self.field_bytes
+    }
+
+    /// Adds a field whose name must be new, to a table without an undo log.
+    pub fn push(&mut self, name: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
+        self.insert(hash_bytes(name), Field::new(name, value, expires_at_ms));
+    }
+
     fn insert(&mut self, hash: u64, field: Field) {
+        self.field_bytes += field.heap_bytes();
         self.volatile_count += usize::from(field.expires_at_ms().is_some());
         self.table.insert_unique(hash, field);
     }
@@ -128,6 +142,7 @@ impl FieldTable {
     /// Removes a field, even if it has expired.
     fn remove(&mut self, name: &[u8]) {
         if let Some(field) = self.table.remove(hash_bytes(name), name) {
+            self.field_bytes -= field.heap_bytes();
             self.volatile_count -= usize::from(field.expires_at_ms().is_some());
             self.undo_log.record(|| UndoRecord::Previous(field));
         }
@@ -149,12 +164,14 @@ impl FieldTable {
             Ttl::Keep if !expired => old,
             Ttl::Keep | Ttl::Clear => None,
         };
+        self.field_bytes -= field.heap_bytes();
         if self.undo_log.is_active() {
             let new = Field::new(name, value, expiry);
             self.undo_log.record(|| UndoRecord::Previous(field.replace(new)));
         } else {
             field.set(value, expiry);
         }
+        self.field_bytes += field.heap_bytes();
         drop(field);
         self.record_expiry_change(hash, old, expiry);
         if expired { SetOutcome::ReplacedExpired } else { SetOutcome::Updated }
@@ -174,7 +191,9 @@ impl FieldTable {
                 UndoRecord::Added(name) => self.remove(name.bytes()),
                 UndoRecord::Previous(field) => {
                     self.volatile_count += usize::from(field.expires_at_ms().is_some());
+                    self.field_bytes += field.heap_bytes();
                     if let Some(newer) = self.table.replace(hash_bytes(field.name()), field) {
+                        self.field_bytes -= newer.heap_bytes();
                         self.volatile_count -= usize::from(newer.expires_at_ms().is_some());
                     }
                 }
@@ -291,9 +310,7 @@ impl Hash {
             let mut fields = Box::<FieldTable>::default();
             let (mut name_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
             for (name, value) in pack.pairs() {
-                let name = name.bytes(&mut name_digits);
-                let field = Field::new(name, value.bytes(&mut value_digits), None);
-                fields.insert(hash_bytes(name), field);
+                fields.push(name.bytes(&mut name_digits), value.bytes(&mut value_digits), None);
             }
             *self = Self::Table(fields);
         }
@@ -405,7 +422,9 @@ impl Hash {
             return None;
         }
         fields.undo_log.record(|| UndoRecord::Previous(field.clone()));
+        fields.field_bytes -= field.heap_bytes();
         field.set_expiry(expiry);
+        fields.field_bytes += field.heap_bytes();
         drop(field);
         fields.record_expiry_change(hash, old, expiry);
         Some(old)
@@ -529,6 +548,7 @@ impl Hash {
         let undo_log = &mut fields.undo_log;
         let sweep = fields.table.sweep_expired(now_ms, budget, cursor, |field| {
             undo_log.record(|| UndoRecord::Previous(field.clone()));
+            fields.field_bytes -= field.heap_bytes();
             expired(field);
         });
         fields.volatile_count -= sweep.removed;

@@ -3,6 +3,7 @@
 pub mod bitfield;
 pub mod bits;
 pub mod blob;
+pub mod codec;
 #[cfg(test)]
 mod defrag_tests;
 mod deque_snapshot;
@@ -16,6 +17,7 @@ pub mod list;
 pub mod listpack;
 pub mod long_double;
 pub mod lzf;
+pub mod node_compression;
 pub mod node_tiering;
 mod quicklist;
 pub mod set;

@@ -44,7 +44,7 @@ pub(super) use self::encoding::Encoded;
 use self::encoding::{count_entries, decode, entry_before, entry_size, u32_at};
 pub use self::encoding::{encoded_int_size, encoded_size};
 pub use self::iter::{Iter, Pairs};
-pub use self::stripped::Positions;
+pub use self::stripped::{Positions, Stripped};
 use self::validate::validate;
 pub use self::validate::{ListpackError, with_wider_backlens};
 pub use self::value::{Needle, Value, canonical_int};

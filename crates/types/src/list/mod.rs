@@ -19,6 +19,7 @@ use std::sync::Arc;
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 
 use super::listpack::{Listpack, Needle, Value};
+use super::node_compression::CompressibleNodes;
 use super::node_tiering::{NodeError, NodeLoader, TieredNodes};
 pub use super::quicklist::{NodeCopies, NodeLimit, NodeRef, set_packed_threshold};
 use super::quicklist::{Quicklist, SearchStep};
@@ -72,6 +73,7 @@ impl List {
     }
 
     /// Returns the listpack if the list uses that encoding.
+    #[inline]
     pub fn as_listpack(&self) -> Option<&Listpack> {
         match &self.repr {
             Repr::Packed(entries) => Some(entries),
@@ -146,6 +148,12 @@ impl List {
             Repr::Packed(_) => 0,
             Repr::Quicklist(nodes) => nodes.interior().len(),
         }
+    }
+
+    /// See [`CompressibleNodes::pending_bytes`].
+    #[inline]
+    pub fn pending_bytes(&self) -> usize {
+        if let Repr::Quicklist(nodes) = &self.repr { nodes.pending_bytes() } else { 0 }
     }
 
     /// Returns the total size of the nodes without compression.

@@ -198,6 +198,21 @@ fn limit() -> impl Strategy<Value = NodeLimit> {
         .prop_map(|(size, depth)| NodeLimit::new(size).with_compress_depth(depth))
 }
 
+#[test]
+fn removing_a_value_everywhere_decompresses_no_backlog() {
+    let (mut list, limit) = (List::new(), NodeLimit::new(8));
+    let jobs = (0..800).map(|n| format!("{:j>200}", n % 8).into_bytes()).collect();
+    Op::Push(true, jobs).apply(&mut list, &mut VecDeque::new(), limit);
+    let Repr::Quicklist(nodes) = &mut list.repr else { panic!("the list is long") };
+    nodes.compress_all();
+    let (before, job) = (nodes.heap_bytes(0), format!("{:j>200}", 3));
+    assert_eq!(
+        nodes.remove_value(job.as_bytes(), usize::MAX, End::Head, &mut loader()).ok(),
+        Some(100)
+    );
+    assert!(nodes.heap_bytes(0) <= before);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
@@ -253,6 +268,45 @@ proptest! {
         }
         list.rollback();
         check_same(&list, &old);
+    }
+
+    /// The same while nodes are compressed in the background. Every node that could shrink is pending.
+    #[test]
+    fn list_with_pending_nodes_matches_a_deque(
+        ops in proptest::collection::vec((op(), any::<bool>(), 0..9usize, 0..6), 0..12),
+    ) {
+        let (mut list, mut model, limit) = (List::new(), VecDeque::new(), NodeLimit::new(2));
+        let jobs = |count| Vec::from_iter((0..count).map(|n| format!("{n:j>120}").into_bytes()));
+        fn nodes(list: &mut List) -> Option<&mut dyn CompressibleNodes> {
+            list.tiered_nodes_mut()?.as_compressible()
+        }
+        let check_pending = |mut list: List| {
+            let (before, pending) = (list.heap_bytes(0), list.pending_bytes());
+            let sizes = [false, true].map(|retries| {
+                if let Some(nodes) = nodes(&mut list) {
+                    retries.then(|| nodes.set_pending(true));
+                    nodes.compress_all();
+                }
+                list.heap_bytes(0)
+            });
+            assert!(sizes[0] == sizes[1] && before <= sizes[0] + 2 * pending, "{before} {sizes:?}");
+            before - sizes[0]
+        };
+        Op::Push(true, jobs(50)).apply(&mut list, &mut model, limit);
+        prop_assert!(check_pending(list.clone()) > 9 * 150);
+        let old = list.clone();
+        list.start_recording();
+        for (op, end, pushes, steps) in ops {
+            (0..steps).for_each(|_| _ = nodes(&mut list).map(|nodes| nodes.compress_step()));
+            op.apply(&mut list, &mut model, limit);
+            Op::Push(end, jobs(pushes)).apply(&mut list, &mut model, limit);
+            list.check_invariants();
+            prop_assert!(list.iter_copied().eq(model.iter().cloned()));
+        }
+        check_pending(list.clone());
+        list.rollback();
+        check_same(&list, &old);
+        check_pending(list);
     }
 
     /// Recording and committing do not change the behavior of a list. A rollback restores it,

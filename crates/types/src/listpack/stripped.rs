@@ -1,8 +1,8 @@
 //! *Stripped* entries: listpack entries without a header, backlens or a terminator. They can only
 //! be read forwards, and are the form in which an idle collection is stored.
 
-use super::encoding::{backlen_size, encode_backlen, entry_len};
-use super::{Builder, END, HEADER, Listpack};
+use super::encoding::{backlen_size, decode, encode_backlen, entry_len};
+use super::{Builder, END, HEADER, Listpack, Value};
 
 /// Selects entries by their position, counted from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,6 +13,32 @@ pub enum Positions {
     /// Its values.
     Odd,
 }
+
+/// An iterator over the result of [`Listpack::strip`]. Panics on other input.
+#[derive(Debug, Clone)]
+pub struct Stripped<'a>(pub &'a [u8]);
+
+impl<'a> Iterator for Stripped<'a> {
+    type Item = Value<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Value<'a>> {
+        self.nth(0)
+    }
+
+    #[inline]
+    fn nth(&mut self, skipped: usize) -> Option<Value<'a>> {
+        let mut entry = self.0;
+        for _ in 0..=skipped {
+            self.0.first()?;
+            (entry, self.0) = self.0.split_at(first_len(self.0));
+        }
+        Some(decode(entry, 0).0)
+    }
+}
+
+/// A shorter entry is copied as a block of this size, which needs no function call.
+const BLOCK_BYTES: usize = 32;
 
 impl Listpack {
     /// Returns the entries at these positions, stripped.
@@ -51,7 +77,7 @@ impl Listpack {
 
 /// A backlen is never longer than its entry.
 fn capacity_for(stripped_bytes: usize) -> usize {
-    HEADER + 2 * stripped_bytes + 1
+    HEADER + 2 * stripped_bytes + BLOCK_BYTES
 }
 
 #[inline(always)]
@@ -66,7 +92,13 @@ fn first_len(entries: &[u8]) -> usize {
 #[inline(always)]
 fn move_entry(entries: &mut &[u8], builder: &mut Builder) {
     let (entry, rest) = entries.split_at(first_len(entries));
-    builder.extend_encoded(entry, 1);
+    match entries.first_chunk::<BLOCK_BYTES>() {
+        Some(block) if entry.len() <= BLOCK_BYTES => {
+            builder.extend_encoded(block, 1);
+            builder.bytes.truncate(builder.bytes.len() - BLOCK_BYTES + entry.len());
+        }
+        _ => builder.extend_encoded(entry, 1),
+    }
     match entry.len() {
         len @ ..0x80 => builder.bytes.push(len as u8),
         len => builder.extend_encoded(&encode_backlen(len).0[..backlen_size(len)], 0),
@@ -93,6 +125,8 @@ mod tests {
             let pack: Listpack = pairs.iter().flatten().collect();
             let [all, names, values] =
                 [Positions::All, Positions::Even, Positions::Odd].map(|it| pack.strip(it));
+            prop_assert!(Stripped(&all).eq(pack.iter()));
+            prop_assert_eq!(Stripped(&all).nth(5), pack.get(5));
             prop_assert_eq!(&Listpack::from_stripped(&all), &pack);
             prop_assert_eq!(&Listpack::from_stripped_pairs(&names, &values), &pack);
         }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 pub use self::loader::{NodeError, NodeLoader, ReadMode};
 pub use self::stored::{ColdNode, NodeCodec, StoredNode};
+use crate::node_compression::CompressibleNodes;
 
 /// The number of nodes at each end of a value that most commands access.
 pub const END_NODES: usize = 2;
@@ -94,6 +95,11 @@ pub trait TieredNodes {
     fn node_count(&self) -> usize;
 
     fn has_stored_nodes(&self) -> bool;
+
+    /// Returns the same nodes, if they can also be compressed in memory.
+    fn as_compressible(&mut self) -> Option<&mut dyn CompressibleNodes> {
+        None
+    }
 
     /// Returns `true` if the nodes have ages, as the chunks of a time series do.
     fn has_ages(&self) -> bool {

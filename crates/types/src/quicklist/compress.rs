@@ -5,8 +5,9 @@
 //! decompresses nodes into temporary copies, one at a time except for `SORT`. A write decompresses
 //! the nodes that it changes, and compresses them again before it returns.
 //!
-//! Without that setting, only the nodes that hold nothing but [`integers`] are compressed, when they
-//! move more than [`INTEGER_DEPTH`] nodes away from both ends. A write leaves them uncompressed.
+//! Without that setting, the depth is [`END_DEPTH`]. A node that holds nothing but [`integers`] is
+//! compressed when it enters the interior. Other nodes, and those that a write has changed, are left
+//! to the background (`pending.rs`).
 //!
 //! Compression does not change the contents of a node, so rollback and snapshots do not record it.
 
@@ -16,21 +17,19 @@ use tsubame_base::sys::size_class;
 
 use super::node::{Node, NodeRef, Plain};
 use super::{Quicklist, integers};
+use crate::codec;
 use crate::listpack::{Listpack, Value};
-use crate::lzf;
+use crate::node_compression::{END_DEPTH, NodeStats};
 
 /// Smaller nodes are not compressed.
 const NODE_BYTES_MIN: usize = 48;
 /// A node is compressed only if that saves at least this many bytes.
 const SAVED_BYTES_MIN: usize = 8;
 
-/// Lists that are shorter than twice this many nodes, and the ends of others, are read at full speed.
-const INTEGER_DEPTH: usize = 8;
 /// Set in the stored length if the data is in the encoding of [`integers`].
 const IS_INTEGERS: u64 = 1 << 63;
 
-/// The uncompressed length as 8 bytes, followed by the LZF data or the encoded integers.
-#[derive(Clone)]
+/// The uncompressed length as 8 bytes, followed by a payload or the encoded integers.
 pub(super) struct Compressed(pub(super) Plain);
 
 impl Compressed {
@@ -39,10 +38,19 @@ impl Compressed {
         if bytes.len() < NODE_BYTES_MIN {
             return None;
         }
-        let mut out = (bytes.len() as u64).to_le_bytes().to_vec();
-        let is_smaller =
-            lzf::compress(bytes, &mut out) && out.len() + SAVED_BYTES_MIN <= bytes.len();
-        is_smaller.then(|| Self(Plain::new(&out)))
+        let payload = codec::compress(bytes, &[])?;
+        let is_smaller = size_of::<u64>() + payload.len() + SAVED_BYTES_MIN <= bytes.len();
+        is_smaller.then(|| Self::from_payload(bytes.len(), &payload))
+    }
+
+    pub(super) fn from_payload(original_len: usize, payload: &[u8]) -> Self {
+        Self::from_bytes(&[&(original_len as u64).to_le_bytes(), payload].concat())
+    }
+
+    pub(super) fn from_bytes(bytes: &[u8]) -> Self {
+        let this = Self(Plain::new(bytes));
+        NodeStats::count(1, this.uncompressed_len(), bytes.len());
+        this
     }
 
     /// Returns `None` if an entry is not an integer, or no memory would be saved.
@@ -51,7 +59,7 @@ impl Compressed {
         let mut out = (entries.bytes() as u64 | IS_INTEGERS).to_le_bytes().to_vec();
         let is_smaller = integers::encode(entries, &mut out)
             && size_class(out.len() + SAVED_BYTES_MIN) < size_class(entries.bytes());
-        is_smaller.then(|| Self(Plain::new(&out)))
+        is_smaller.then(|| Self::from_bytes(&out))
     }
 
     fn parts(&self) -> (u64, &[u8]) {
@@ -68,7 +76,19 @@ impl Compressed {
         if len & IS_INTEGERS != 0 {
             return integers::decode(data, self.uncompressed_len());
         }
-        lzf::decompress(data, len).expect("the data was compressed by this module")
+        codec::decompress(data, &[])
+    }
+}
+
+impl Clone for Compressed {
+    fn clone(&self) -> Self {
+        Self::from_bytes(self.0.value())
+    }
+}
+
+impl Drop for Compressed {
+    fn drop(&mut self) {
+        NodeStats::count(-1, self.uncompressed_len(), self.0.value().len());
     }
 }
 
@@ -118,19 +138,23 @@ impl Node {
     }
 
     /// Returns `true` if it has compressed the node.
-    fn compress_integers(&mut self) -> bool {
+    pub(super) fn compress_integers(&mut self) -> bool {
         let Self::Packed { count, entries } = self else { return false };
         let (count, data) = (*count, Compressed::from_integers(entries));
         data.map(|data| *self = Self::Compressed { count, is_plain: false, data }).is_some()
     }
 
     fn compress(&mut self) {
+        self.compress_with(Compressed::new);
+    }
+
+    pub(super) fn compress_with(&mut self, compress: fn(&[u8]) -> Option<Compressed>) {
         let (bytes, is_plain) = match self {
             Self::Packed { entries, .. } => (entries.as_bytes(), false),
             Self::Plain(plain) => (plain.value(), true),
             Self::Compressed { .. } | Self::Stored { .. } => return,
         };
-        if let Some(data) = Compressed::new(bytes) {
+        if let Some(data) = compress(bytes) {
             *self = Self::Compressed { count: self.len() as u32, is_plain, data };
         }
     }
@@ -149,14 +173,14 @@ impl Quicklist {
     /// Returns the indexes of the nodes that may be compressed.
     pub(crate) fn interior(&self) -> Range<usize> {
         match self.limit.compress_depth() {
-            0 if !self.has_compressed_integers => 0..0,
+            0 if !self.has_compressed_nodes => 0..0,
             _ => self.depth()..self.nodes.len().saturating_sub(self.depth()),
         }
     }
 
     fn depth(&self) -> usize {
         match self.limit.compress_depth() {
-            0 => INTEGER_DEPTH,
+            0 => END_DEPTH,
             depth => depth,
         }
     }
@@ -165,7 +189,10 @@ impl Quicklist {
     /// empty if nodes were only removed at its position. `old_len` is the previous number of nodes.
     #[inline]
     pub(super) fn update_compression(&mut self, changed: Range<usize>, old_len: usize) {
-        if self.limit.compress_depth() != 0 || old_len.max(self.nodes.len()) > 2 * INTEGER_DEPTH {
+        let len = self.nodes.len();
+        // A pop usually changes nothing but a node at an end.
+        let is_at_end = len == old_len && (changed.end <= 1 || changed.start + 1 >= len);
+        if !is_at_end && (self.limit.compress_depth() != 0 || old_len.max(len) > 2 * END_DEPTH) {
             self.compress_interior(changed, old_len);
         }
     }
@@ -184,16 +211,22 @@ impl Quicklist {
         let head = head.start.max(changed.end)..head.end.min(len);
         let tail = between(len.saturating_sub(depth), old_len.saturating_sub(depth));
         let tail = tail.start..tail.end.min(changed.start);
+        let mut node_bytes_max = 0;
         for index in tail.chain(changed.clone()).chain(head) {
             let node = &mut self.nodes[index];
             match interior.contains(&index) {
                 true if compresses_all => node.compress(),
-                true if changed.contains(&index) => {}
-                true => self.has_compressed_integers |= node.compress_integers(),
+                true if !changed.contains(&index) && node.compress_integers() => {
+                    self.has_compressed_nodes = true;
+                }
+                true => node_bytes_max = node_bytes_max.max(node.uncompressed_bytes()),
                 // Decompressing any other stored node would only discard its record.
                 false if compresses_all || node.has_compressed_copy() => node.decompress(),
                 false => {}
             }
+        }
+        if !compresses_all {
+            self.update_pending(changed, old_len, node_bytes_max);
         }
     }
 

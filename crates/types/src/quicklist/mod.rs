@@ -18,6 +18,7 @@ mod defrag;
 mod integers;
 mod limit;
 mod node;
+mod pending;
 #[cfg(test)]
 mod tests;
 mod tiering;
@@ -32,6 +33,7 @@ use smallvec::smallvec;
 pub use self::limit::{NodeLimit, set_packed_threshold};
 pub use self::node::NodeRef;
 use self::node::{Node, Plain};
+use self::pending::Pending;
 pub(super) use self::tiering::SearchStep;
 use self::undo::{ListSnapshot, UndoRecord};
 use crate::list::End;
@@ -61,7 +63,9 @@ pub(super) struct Quicklist {
     /// Set when the first node is stored on the SSD tier, and never cleared.
     may_have_stored_nodes: bool,
     /// A node has been compressed although `list-compress-depth` is 0.
-    has_compressed_integers: bool,
+    has_compressed_nodes: bool,
+    /// `None` if no node is ever left for compression in the background.
+    pending: Option<Box<Pending>>,
     undo_log: UndoLog<UndoRecord, ListSnapshot>,
 }
 
@@ -73,7 +77,8 @@ impl Quicklist {
             limit: limit.clamp_for_quicklist(),
             is_logically_listpack: false,
             may_have_stored_nodes: false,
-            has_compressed_integers: false,
+            has_compressed_nodes: false,
+            pending: None,
             undo_log: UndoLog::default(),
         }
     }
@@ -159,6 +164,13 @@ impl Quicklist {
 
     /// Returns the node that holds entry `index`, and the offset of the entry in it.
     pub(super) fn locate(&self, index: usize) -> (usize, usize) {
+        let (node, offset) = self.count_to(index);
+        self.record_use(node);
+        (node, offset)
+    }
+
+    #[inline]
+    fn count_to(&self, index: usize) -> (usize, usize) {
         debug_assert!(index < self.count);
         if index < self.count / 2 {
             let mut offset = index;
@@ -536,7 +548,13 @@ impl Quicklist {
         let mut node = if from_tail { self.nodes.len().wrapping_sub(1) } else { 0 };
         while removed < max && node < self.nodes.len() {
             let old_len = self.nodes.len();
+            // One command must not decompress a whole list.
+            let recompresses = removed > 0 && matches!(self.nodes[node], Node::Compressed { .. });
+            self.record_use(node);
             removed += self.remove_value_in_node(node, &needle, max - removed, from_tail);
+            if recompresses {
+                self.try_node(node);
+            }
             node = match from_tail {
                 true => node.wrapping_sub(1),
                 false => node + usize::from(self.nodes.len() == old_len),
@@ -616,8 +634,8 @@ impl Quicklist {
     pub(super) fn heap_bytes(&self, samples: usize) -> usize {
         let deque = self.nodes.capacity() * size_of::<Node>();
         let sampled = if samples == 0 { self.nodes.len() } else { samples.min(self.nodes.len()) };
-        // The ends of a list with stored nodes or compressed integers are not typical of it.
-        let is_uneven = self.may_have_stored_nodes || self.has_compressed_integers;
+        // The ends of a list with stored or compressed nodes are not typical of it.
+        let is_uneven = self.may_have_stored_nodes || self.has_compressed_nodes;
         let step = if is_uneven { self.nodes.len() / sampled.max(1) } else { 1 };
         let nodes = self.nodes.iter().skip(step / 2).step_by(step.max(1));
         let bytes: usize = nodes.take(sampled).map(Node::heap_bytes).sum();

@@ -15,6 +15,7 @@ use super::compress::Compressed;
 use super::node::{Node, NodeRef, Plain};
 use crate::list::End;
 use crate::listpack::{Listpack, Needle};
+use crate::node_compression::CompressibleNodes;
 use crate::node_tiering::{
     END_NODES, NodeCodec, NodeError, NodeLoader, NodePosition, NodeRecord, NodeScan, OnExport,
     StoredNode, TieredNodes,
@@ -98,6 +99,7 @@ impl Quicklist {
             self.nodes_from(from),
             |(_, node)| node.stored(),
             |loader, (index, node), copy| {
+                self.record_use(index);
                 let step = copy.as_ref().unwrap_or(node).read(|node| visit(index, node));
                 if let (Some(stored), Some(copy), true) = (node.stored(), copy, step.should_load) {
                     loader.keep(stored, copy)?;
@@ -121,6 +123,10 @@ impl TieredNodes for Quicklist {
 
     fn has_stored_nodes(&self) -> bool {
         self.may_have_stored_nodes && self.nodes.iter().any(|node| node.stored().is_some())
+    }
+
+    fn as_compressible(&mut self) -> Option<&mut dyn CompressibleNodes> {
+        Some(self)
     }
 
     fn stored_bytes(&self) -> usize {
@@ -234,7 +240,7 @@ impl NodeCodec for Node {
     fn decode(bytes: &[u8]) -> Self {
         let (kind, bytes) = (bytes[0], &bytes[1..]);
         let decompressed =
-            (kind & COMPRESSED != 0).then(|| Compressed(Plain::new(bytes)).decompress());
+            (kind & COMPRESSED != 0).then(|| Compressed::from_bytes(bytes).decompress());
         let bytes = decompressed.as_deref().unwrap_or(bytes);
         match kind & PLAIN {
             0 => Self::packed(Listpack::from_trusted_bytes(bytes)),

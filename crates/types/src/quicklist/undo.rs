@@ -96,7 +96,7 @@ impl Quicklist {
             let nodes = mem::take(&mut self.nodes);
             let limit = mem::replace(&mut self.limit, limit.clamp_for_quicklist());
             self.undo_log.record(|| UndoRecord::Repacked(nodes, limit));
-            self.count = 0;
+            (self.count, self.pending) = (0, None);
             self.append_listpack(entries);
             self.record_replacement(0, old, self.nodes.len());
         }
@@ -135,7 +135,7 @@ impl Quicklist {
                 UndoRecord::Repacked(nodes, limit) => {
                     self.save_for_snapshot(0..self.nodes.len());
                     self.record_replacement(0, self.nodes.len(), nodes.len());
-                    (self.nodes, self.limit) = (nodes, limit);
+                    (self.nodes, self.limit, self.pending) = (nodes, limit, None);
                 }
             }
         }

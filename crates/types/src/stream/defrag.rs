@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use tsubame_base::sys::defrag::{Cursor, Defrag, KeyRange};
 
+use super::compress::CompressedNode;
 use super::group::GroupPosition;
 use super::producers::ProducersPosition;
 use super::slot::NodeSlot;
@@ -59,6 +60,7 @@ impl Stream {
             nodes.advance(&mut self.entries.nodes, defrag, |slot, (), defrag| {
                 match slot {
                     NodeSlot::Resident(node) => node.defragment(defrag),
+                    NodeSlot::Compressed(node) => CompressedNode::defragment(node, defrag),
                     NodeSlot::Stored(stored) => defrag.boxed(stored),
                 }
                 true

@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 
 use smallvec::{SmallVec, smallvec};
 
+use super::compress::Pending;
 use super::id::StreamId;
-use super::node::{Entry, Field, Node};
+use super::node::{Entry, Field, Node, NodeRef};
 use super::radix;
 use super::slot::NodeSlot;
 use super::snapshot::NodesSnapshot;
@@ -56,6 +57,8 @@ pub struct Entries {
     pub(super) nodes: BTreeMap<StreamId, NodeSlot>,
     /// Set when the first node is stored on the SSD tier, and never cleared.
     pub(super) may_have_stored_nodes: bool,
+    /// `None` until the stream is long enough for compression.
+    pub(super) pending: Option<Box<Pending>>,
     metadata: StreamMetadata,
     pub(super) undo_log: UndoLog<UndoRecord, NodesSnapshot>,
 }
@@ -73,7 +76,7 @@ impl Entries {
         while let Some((&first, node)) = self.nodes.last_key_value()
             && node.last_id(first) > metadata.last_id
         {
-            let mut truncated = node.node().clone();
+            let mut truncated = Node::clone(&node.node());
             truncated.truncate_deleted(first, metadata.last_id);
             self.remove_node(first);
             if truncated.total_count() > 0 {
@@ -97,7 +100,7 @@ impl Entries {
 
     /// Returns the nodes with the IDs of their first entries, as stored in RDB. No node may be
     /// cold.
-    pub fn nodes(&self) -> impl DoubleEndedIterator<Item = (StreamId, &Node)> {
+    pub fn nodes(&self) -> impl DoubleEndedIterator<Item = (StreamId, NodeRef<'_>)> {
         self.nodes.iter().map(|(first, node)| (*first, node.node()))
     }
 
@@ -111,9 +114,10 @@ impl Entries {
     pub fn heap_bytes(&self, samples: usize) -> usize {
         let count = self.nodes.len();
         let sampled = count.min(samples);
+        let is_uneven = self.may_have_stored_nodes || self.pending.is_some();
         let bytes: usize = match (self.nodes.keys().next(), self.nodes.keys().next_back()) {
-            // The ends of a stream with stored nodes are not typical of it.
-            (Some(first), Some(last)) if self.may_have_stored_nodes && sampled < count => {
+            // The ends of a stream with stored or compressed nodes are not typical of it.
+            (Some(first), Some(last)) if is_uneven && sampled < count => {
                 let step = (last.to_bits() - first.to_bits()) / (sampled as u128 + 1);
                 let id = |index| StreamId::from_bits(first.to_bits() + index as u128 * step);
                 let slots = (1..=sampled).filter_map(|index| self.nodes.range(id(index)..).next());
@@ -163,16 +167,14 @@ impl Entries {
     /// Returns the entries with IDs in `from..=to`.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
         self.slots(from, to)
-            .flat_map(|(first, slot)| slot.node().entries(first))
-            .skip_while(move |entry| entry.id < from)
+            .flat_map(move |(first, slot)| slot.node().entries_from(first, from))
             .take_while(move |entry| entry.id <= to)
     }
 
     /// Returns the entries with IDs in `from..=to`, in reverse order.
     pub fn range_rev(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
         self.slots_rev(from, to)
-            .flat_map(|(first, slot)| slot.node().entries_rev(first))
-            .skip_while(move |entry| entry.id > to)
+            .flat_map(move |(first, slot)| slot.node().entries_until(first, to))
             .take_while(move |entry| entry.id >= from)
     }
 
@@ -268,6 +270,7 @@ impl Entries {
                 let mut node = Node::new(fields);
                 node.push(id, id, fields);
                 self.nodes.insert(id, NodeSlot::Resident(node));
+                self.record_new_node();
             }
         }
         self.metadata.len += 1;
@@ -297,6 +300,7 @@ impl Entries {
             self.metadata.first_id = node.first_live_id(first).unwrap_or(StreamId::ZERO);
         }
         self.nodes.insert(first, node);
+        self.record_new_node();
         true
     }
 
@@ -323,7 +327,11 @@ impl Entries {
             if let Some(snapshot) = self.undo_log.snapshot_mut() {
                 snapshot.save(first, slot);
             }
+            let was_compressed = matches!(slot, NodeSlot::Compressed(_));
             slot.node_mut().delete(&offsets);
+            if was_compressed {
+                self.record_changed_node(first);
+            }
             self.undo_log.record(|| UndoRecord::EntriesDeleted(first, offsets));
         }
     }

@@ -8,6 +8,7 @@
 //! deletion consults the groups only if the command requests it. This module does not depend on
 //! keys, clients or RESP.
 
+mod compress;
 mod defrag;
 mod entries;
 mod group;
@@ -26,6 +27,7 @@ mod trim;
 
 use std::sync::Arc;
 
+pub(crate) use self::compress::release_node_cache;
 pub use self::entries::{Entries, StreamMetadata, StreamNodeLimits};
 pub use self::group::{Consumer, ConsumerId, Group, PendingEntry, UNOWNED};
 pub use self::groups::Groups;

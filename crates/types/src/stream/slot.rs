@@ -1,12 +1,15 @@
-//! The place of a node in a stream. It holds the node, or its record on the SSD tier.
+//! The place of a node in a stream. It holds the node, its compressed form, or its record on the
+//! SSD tier.
 
+use super::compress::CompressedNode;
 use super::id::StreamId;
-use super::node::Node;
+use super::node::{Node, NodeRef};
 use crate::node_tiering::StoredNode;
 
 #[derive(Debug, Clone)]
 pub(super) enum NodeSlot {
     Resident(Node),
+    Compressed(Box<CompressedNode>),
     Stored(Box<StoredNode<Node, NodeSummary>>),
 }
 
@@ -29,10 +32,11 @@ pub(super) struct NodeSummary {
 impl NodeSlot {
     /// Returns the node, which must not be cold.
     #[inline]
-    pub(super) fn node(&self) -> &Node {
+    pub(super) fn node(&self) -> NodeRef<'_> {
         match self {
-            Self::Resident(node) => node,
-            Self::Stored(stored) => stored.get(),
+            Self::Resident(node) => NodeRef::Borrowed(node),
+            Self::Compressed(node) => NodeRef::Decompressed(node.read()),
+            Self::Stored(stored) => NodeRef::Borrowed(stored.get()),
         }
     }
 
@@ -42,6 +46,8 @@ impl NodeSlot {
         if let Self::Stored(stored) = self {
             stored.get();
             *self = Self::Resident(stored.take().expect("the node is loaded"));
+        } else if let Self::Compressed(node) = self {
+            *self = Self::Resident(Node::clone(&node.read()));
         }
         let Self::Resident(node) = self else { unreachable!("the record was discarded") };
         node
@@ -57,26 +63,41 @@ impl NodeSlot {
     pub(super) fn live_count(&self) -> usize {
         match self {
             Self::Resident(node) => node.live_count(),
+            Self::Compressed(node) => node.live_count as usize,
             Self::Stored(stored) => stored.metadata.live_count as usize,
         }
     }
 
     pub(super) fn listpack_bytes(&self) -> usize {
-        self.stored().map_or_else(|| self.node().listpack_bytes(), |stored| stored.bytes as usize)
+        match self {
+            Self::Resident(node) => node.listpack_bytes(),
+            Self::Compressed(node) => node.listpack_bytes as usize,
+            Self::Stored(stored) => stored.bytes as usize,
+        }
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.stored().map_or_else(|| self.node().heap_bytes(), StoredNode::heap_bytes)
+        match self {
+            Self::Resident(node) => node.heap_bytes(),
+            Self::Compressed(node) => node.heap_bytes(),
+            Self::Stored(stored) => stored.heap_bytes(),
+        }
     }
 
     /// Returns the ID of the last entry, even if it is deleted.
     pub(super) fn last_id(&self, first: StreamId) -> StreamId {
-        self.stored().map_or_else(|| self.node().last_id(first), |stored| stored.metadata.last_id)
+        match self {
+            Self::Resident(node) => node.last_id(first),
+            Self::Compressed(node) => node.last_id,
+            Self::Stored(stored) => stored.metadata.last_id,
+        }
     }
 
     pub(super) fn first_live_id(&self, first: StreamId) -> Option<StreamId> {
         match self {
-            Self::Resident(node) => node.entries(first).next().map(|entry| entry.id),
+            Self::Resident(_) | Self::Compressed(_) => {
+                self.node().offsets(first).next().map(|(_, id)| id)
+            }
             Self::Stored(stored) => {
                 (self.live_count() > 0).then_some(stored.metadata.first_live_id)
             }
@@ -85,7 +106,9 @@ impl NodeSlot {
 
     pub(super) fn last_live_id(&self, first: StreamId) -> Option<StreamId> {
         match self {
-            Self::Resident(node) => node.entries_rev(first).next().map(|entry| entry.id),
+            Self::Resident(_) | Self::Compressed(_) => {
+                self.node().entries_until(first, StreamId::MAX).next().map(|entry| entry.id)
+            }
             Self::Stored(stored) => (self.live_count() > 0).then_some(stored.metadata.last_live_id),
         }
     }
@@ -99,21 +122,25 @@ impl NodeSlot {
         })
     }
 
-    /// Returns `true` if the node is stored, and its entries are exactly `ids`, which ascend.
-    pub(super) fn has_stored_ids(&self, ids: impl Iterator<Item = StreamId> + Clone) -> bool {
-        self.stored().is_some_and(|stored| {
-            ids.clone().count() == self.live_count()
-                && hash_ids(ids) == stored.metadata.live_ids_hash
-        })
+    /// Returns `true` if the node is stored or compressed, and its entries are exactly `ids`, which
+    /// ascend.
+    pub(super) fn has_summarized_ids(&self, ids: impl Iterator<Item = StreamId> + Clone) -> bool {
+        let hash = match self {
+            Self::Resident(_) => return false,
+            Self::Compressed(node) => node.live_ids_hash,
+            Self::Stored(stored) => stored.metadata.live_ids_hash,
+        };
+        ids.clone().count() == self.live_count() && hash_ids(ids) == hash
     }
 
     pub(super) fn summary(&self, first: StreamId) -> NodeSummary {
-        let node = match self {
-            Self::Resident(node) => node,
-            Self::Stored(stored) => return stored.metadata,
-        };
-        let fields = node.entries(first).flat_map(|entry| entry.fields());
-        let live_bytes: usize = fields.map(|(name, value)| name.len() + value.len()).sum();
+        if let Self::Stored(stored) = self {
+            return stored.metadata;
+        }
+        let (node, mut live_bytes) = (self.node(), 0);
+        for entry in node.entries(first) {
+            entry.fields().for_each(|(name, value)| live_bytes += name.len() + value.len());
+        }
         NodeSummary {
             live_count: self.live_count() as u32,
             live_bytes: u32::try_from(live_bytes).unwrap_or(u32::MAX),
@@ -126,7 +153,7 @@ impl NodeSlot {
 }
 
 /// Hashes a sequence of IDs. The result is stored in checkpoints, so it has no random seed.
-fn hash_ids(ids: impl Iterator<Item = StreamId>) -> u64 {
+pub(super) fn hash_ids(ids: impl Iterator<Item = StreamId>) -> u64 {
     ids.flat_map(|id| [id.ms, id.seq]).fold(1, |hash, word| {
         let product = u128::from(hash ^ word) * 0x9E37_79B9_7F4A_7C15;
         (product as u64 ^ (product >> 64) as u64).wrapping_add(hash.rotate_left(23))

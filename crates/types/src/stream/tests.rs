@@ -5,6 +5,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::node_compression::CompressibleNodes;
 
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -212,6 +213,35 @@ proptest! {
 proptest! {
     // Few cases, because each one scans the whole stream many times.
     #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// Compression is invisible, with and without a prefix, and also to a rollback.
+    #[test]
+    fn compressed_stream_matches_an_uncompressed_one(
+        len in 90..400usize,
+        ops in vec((op(), 0..3), 0..30),
+    ) {
+        let mut stream = Stream::default();
+        for n in 1..=len {
+            let value = format!("{n:e>60}");
+            stream.entries.push(StreamId::new(n as u64, 0), &[(b"e", value.as_bytes())], LIMITS);
+        }
+        let (mut plain, old, pending) = (stream.clone(), stream.debug_dump(), stream.entries.pending_bytes());
+        stream.entries.compress_all();
+        let is_compressed = |slot: &&slot::NodeSlot| matches!(slot, slot::NodeSlot::Compressed(_));
+        let compressed = stream.entries.nodes.values().filter(is_compressed);
+        prop_assert_eq!(compressed.clone().count(), stream.entries.node_count() - 9);
+        prop_assert!(compressed.map(slot::NodeSlot::listpack_bytes).sum::<usize>() <= pending);
+        prop_assert!(stream.start_recording());
+        for (op, steps) in &ops {
+            prop_assert_eq!(op.apply(&mut stream, 5), op.apply(&mut plain, 5));
+            (0..*steps).for_each(|_| stream.entries.compress_step());
+        }
+        let backwards = stream.entries.range_rev(StreamId::ZERO, StreamId::MAX).map(|it| it.id);
+        prop_assert!(backwards.eq(ids(&plain).into_iter().rev()));
+        prop_assert_eq!(stream.debug_dump(), plain.debug_dump());
+        stream.rollback();
+        prop_assert_eq!(stream.debug_dump(), old);
+    }
 
     /// Recording and committing do not change the behavior of a stream. A rollback restores it byte
     /// for byte, and it remains usable.

@@ -16,8 +16,9 @@ use std::sync::Arc;
 
 use super::entries::Entries;
 use super::id::StreamId;
-use super::node::{Entry, Node};
+use super::node::{Entry, Node, NodeRef};
 use super::slot::{NodeSlot, NodeSummary};
+use crate::node_compression::CompressibleNodes;
 use crate::node_tiering::{
     END_NODES, NodeCodec, NodeError, NodeLoader, NodePosition, NodeRecord, NodeScan, OnExport,
     StoredNode, TieredNodes,
@@ -124,7 +125,8 @@ impl Entries {
             self.nodes.iter(),
             |(_, slot)| slot.stored(),
             |_, (first, slot), copy| {
-                copy.as_ref().unwrap_or_else(|| slot.node()).entries(*first).for_each(&mut visit);
+                let node = copy.as_ref().map_or_else(|| slot.node(), NodeRef::Borrowed);
+                node.entries(*first).for_each(&mut visit);
                 Ok(ControlFlow::Continue(()))
             },
         )
@@ -138,6 +140,10 @@ impl TieredNodes for Entries {
 
     fn has_stored_nodes(&self) -> bool {
         self.may_have_stored_nodes && self.nodes.values().any(|slot| slot.stored().is_some())
+    }
+
+    fn as_compressible(&mut self) -> Option<&mut dyn CompressibleNodes> {
+        Some(self)
     }
 
     fn stored_bytes(&self) -> usize {
@@ -212,6 +218,7 @@ impl NodeSlot {
     pub(super) fn visit_part(&self, first: StreamId, visit: &mut dyn FnMut(SnapshotPart<'_>)) {
         match self {
             Self::Resident(node) => node.visit_part(first.to_bits(), visit),
+            Self::Compressed(node) => node.decompress().visit_part(first.to_bits(), visit),
             Self::Stored(stored) => stored.visit_part(first.to_bits(), visit),
         }
     }

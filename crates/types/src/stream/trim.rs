@@ -139,11 +139,11 @@ impl Trimmer {
         Ok(Some(step))
     }
 
-    /// Returns `true` if `ACKED` keeps every entry of a stored node because one group has them all
-    /// pending. A slow consumer would otherwise make each trim read its whole backlog.
+    /// Returns `true` if `ACKED` keeps every entry of a stored or compressed node because one group
+    /// has them all pending. A slow consumer would otherwise make each trim read its whole backlog.
     fn is_all_pending(&self, stream: &Stream, first: StreamId, slot: &NodeSlot) -> bool {
         let has_all = |group: &Group| {
-            slot.has_stored_ids(
+            slot.has_summarized_ids(
                 group.pending().range(first..=slot.last_id(first)).map(|(id, _)| *id),
             )
         };
@@ -162,7 +162,8 @@ impl Trimmer {
             TrimStrategy::MaxLen(max) => ((self.len - max) as usize, None),
             TrimStrategy::MinId(id) => (usize::MAX, Some(id)),
         };
-        let entries = slot.node().offsets(step.first);
+        let node = slot.node();
+        let entries = node.offsets(step.first);
         let selected = entries
             .take_while(|(_, id)| min_id.is_none_or(|min_id| *id < min_id))
             .filter(|(_, id)| {

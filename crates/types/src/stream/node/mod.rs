@@ -23,7 +23,8 @@ mod rdb;
 mod tests;
 mod varint;
 
-use std::ops::Range;
+use std::ops::{Deref, Range};
+use std::rc::Rc;
 use std::{fmt, iter};
 
 use smallvec::SmallVec;
@@ -41,26 +42,105 @@ pub type Field<'a> = (&'a [u8], &'a [u8]);
 #[derive(Clone)]
 pub struct Node(Thin<NodeFormat>);
 
-/// A borrowed view of an entry.
+/// A node that can be read.
+#[derive(Clone)]
+pub enum NodeRef<'a> {
+    Borrowed(&'a Node),
+    Decompressed(Rc<Node>),
+}
+
+/// A view of an entry.
 #[derive(Clone)]
 pub struct Entry<'a> {
     pub id: StreamId,
+    node: NodeRef<'a>,
     len: usize,
-    /// The field names of the node, if the entry does not store its own.
-    names: Option<&'a [u8]>,
-    items: &'a [u8],
+    /// The bytes of the node's field names. Empty if the entry stores its own.
+    names: Range<usize>,
+    items: Range<usize>,
 }
 
-impl<'a> Entry<'a> {
+impl Deref for NodeRef<'_> {
+    type Target = Node;
+
+    #[inline]
+    fn deref(&self) -> &Node {
+        match self {
+            Self::Borrowed(node) => node,
+            Self::Decompressed(node) => node,
+        }
+    }
+}
+
+/// `first` is the ID under which the node is stored.
+impl<'a> NodeRef<'a> {
+    /// Returns the live entries from the ID `from` on.
+    #[inline]
+    pub fn entries_from(self, first: StreamId, from: StreamId) -> impl Iterator<Item = Entry<'a>> {
+        let (fields, names) = self.shared_names();
+        let mut at = names.end;
+        iter::from_fn(move || {
+            let bytes = self.as_bytes();
+            while at < bytes.len() {
+                let raw = frame::read(bytes, at, fields);
+                at = raw.range.end;
+                if raw.frame.id(first) >= from && !raw.frame.is_deleted() {
+                    return Some(self.entry(&raw, &names, first));
+                }
+            }
+            None
+        })
+    }
+
+    /// Returns the live entries up to and including the ID `to`, in reverse order.
+    #[inline]
+    pub fn entries_until(self, first: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'a>> {
+        let ((fields, names), mut at) = (self.shared_names(), self.end());
+        iter::from_fn(move || {
+            let bytes = self.as_bytes();
+            while at > names.end {
+                at = frame::previous_offset(bytes, at);
+                let raw = frame::read(bytes, at, fields);
+                if raw.frame.id(first) <= to && !raw.frame.is_deleted() {
+                    return Some(self.entry(&raw, &names, first));
+                }
+            }
+            None
+        })
+    }
+
+    /// Returns the number of the node's field names, and their bytes.
+    #[inline]
+    fn shared_names(&self) -> (usize, Range<usize>) {
+        let NodeHeader { fields, names, entries_offset } = self.header();
+        (fields, entries_offset - names.len()..entries_offset)
+    }
+
+    #[inline]
+    fn entry(&self, raw: &RawEntry<'_>, names: &Range<usize>, first: StreamId) -> Entry<'a> {
+        let start = raw.items.as_ptr().addr() - self.as_bytes().as_ptr().addr();
+        Entry {
+            id: raw.frame.id(first),
+            node: self.clone(),
+            len: raw.frame.fields,
+            names: if raw.frame.has_own_names() { 0..0 } else { names.clone() },
+            items: start..start + raw.items.len(),
+        }
+    }
+}
+
+impl Entry<'_> {
     /// Returns the number of fields.
     #[expect(clippy::len_without_is_empty, reason = "an entry has at least one field")]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    pub fn fields(&self) -> impl Iterator<Item = (Value<'a>, Value<'a>)> + use<'a> {
+    #[inline]
+    pub fn fields(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>)> {
+        let read = |range: &Range<usize>| Iter::from_encoded(&self.node.as_bytes()[range.clone()]);
         let (mut names, mut items) =
-            (self.names.map(Iter::from_encoded), Iter::from_encoded(self.items));
+            ((!self.names.is_empty()).then(|| read(&self.names)), read(&self.items));
         (0..self.len).map(move |_| {
             let name = names.as_mut().unwrap_or(&mut items).next();
             (name.expect(WELL_FORMED), items.next().expect(WELL_FORMED))
@@ -83,6 +163,7 @@ impl Node {
         Self(Thin::new(bytes))
     }
 
+    #[inline]
     pub(super) fn as_bytes(&self) -> &[u8] {
         self.0.as_slice()
     }
@@ -119,14 +200,7 @@ impl Node {
 
     /// Returns the live entries. `first` is the ID under which the node is stored.
     pub fn entries(&self, first: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let header = self.header();
-        self.raw_entries(header).filter_map(move |raw| raw.entry(header, first))
-    }
-
-    /// Returns the live entries in reverse order.
-    pub fn entries_rev(&self, first: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let header = self.header();
-        self.raw_entries_rev(header).filter_map(move |raw| raw.entry(header, first))
+        NodeRef::Borrowed(self).entries_from(first, StreamId::ZERO)
     }
 
     /// Returns the ID of the last entry, even if it is marked as deleted.
@@ -320,21 +394,6 @@ struct RawEntry<'a> {
     range: Range<usize>,
     frame: Frame,
     items: &'a [u8],
-}
-
-impl<'a> RawEntry<'a> {
-    /// Returns the entry, or `None` if it is deleted.
-    #[inline]
-    fn entry(self, header: NodeHeader<'a>, first: StreamId) -> Option<Entry<'a>> {
-        let Self { frame, items, .. } = self;
-        let names = (!frame.has_own_names()).then_some(header.names);
-        (!frame.is_deleted()).then(|| Entry {
-            id: frame.id(first),
-            len: frame.fields,
-            names,
-            items,
-        })
-    }
 }
 
 #[inline]

@@ -13,7 +13,12 @@ fn check(node: &Node) {
     };
     let entries: Vec<_> = node.entries(FIRST).map(to_owned).collect();
     assert_eq!(entries.len(), node.live_count());
-    assert!(node.entries_rev(FIRST).map(to_owned).eq(entries.into_iter().rev()));
+    assert!(
+        NodeRef::Borrowed(node)
+            .entries_until(FIRST, StreamId::MAX)
+            .map(to_owned)
+            .eq(entries.into_iter().rev())
+    );
     let pack = node.to_listpack();
     assert_eq!(pack.len(), node.listpack_bytes());
     let decoded = Node::from_listpack(FIRST, &pack).expect("the listpack is well-formed");
