@@ -107,6 +107,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             lazy_free,
             defrag: Default::default(),
             loaded_bytes_max: Default::default(),
+            evicted_at_ms: Default::default(),
             huge_pages: Default::default(),
         },
         tiering,

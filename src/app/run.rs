@@ -1,6 +1,7 @@
 //! Starts the server from a configuration, runs its workers, and shuts it down.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -171,6 +172,8 @@ fn open(config: Arc<Config>, declared: &[UserDeclaration]) -> Result<Opened, Run
     let cluster = node.as_ref().map(|node| node.handle.clone());
     let server =
         Arc::new(assemble(Parts { config, commands, cluster, tiering, tls, users }, &polls)?);
+    let cgroup_bytes = limits::check_cgroup_memory(&server.config).unwrap_or(0);
+    server.engine.store.compaction.cgroup_bytes.store(cgroup_bytes, Ordering::Relaxed);
     server.network.listeners.add(listeners);
     Ok(Opened { server, polls, node, tier_jobs, checkpoint })
 }

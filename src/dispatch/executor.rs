@@ -20,6 +20,7 @@ use super::commit::LogState;
 use super::locking::Locking;
 use super::maintenance::compaction::{BackgroundSweep, UrgentSweep};
 use super::maintenance::memory::EvictionState;
+use super::maintenance::scans::ScanBudgets;
 use super::transaction::Transaction;
 use crate::server::{Server, WatchedKey};
 
@@ -81,7 +82,7 @@ pub struct Timing {
     pub(super) last_end: u64,
 }
 
-/// The progress of active expiry, of the pruning of tracked keys, and of compaction.
+/// The progress of the scans, and of the pruning of tracked keys.
 #[derive(Default)]
 pub(super) struct CronState {
     /// The index of the home shard that active expiry visits next.
@@ -89,6 +90,8 @@ pub(super) struct CronState {
     /// The numbers of volatile keys and hashes in each home shard, as of the last expiry cycle.
     pub(super) volatile: Vec<VolatileCounts>,
     pub(super) tracking: super::tracking::PruneProgress,
+    pub(super) scans: ScanBudgets,
+    pub(super) defrag: std::sync::Weak<parking_lot::Mutex<crate::server::WorkerPass>>,
     pub(super) sweep: BackgroundSweep,
     pub(super) urgent_sweep: UrgentSweep,
     /// The trims for which this worker has released its caches.
@@ -148,7 +151,9 @@ impl Executor {
         (next.eviction, next.cron) = (take(&mut self.eviction), take(&mut self.cron));
         next.log = LogState { reply_hold_offset: 0, ..self.log };
         (self.log.has_unpublished_writes, self.log.needs_aof_write) = (false, false);
-        self.eviction.is_oom = next.eviction.is_oom;
+        if next.eviction.pressure.refuses_writes() {
+            self.eviction.pressure = next.eviction.pressure;
+        }
         next
     }
 

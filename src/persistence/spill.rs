@@ -32,8 +32,10 @@ pub fn sync_file_area(server: &Server) -> SpillArea {
 }
 
 /// Returns an upper estimate of the snapshot size: the memory in use, excluding the log, plus the
-/// values in tiered storage.
+/// values in tiered storage and what compression saves.
 pub fn snapshot_size_estimate(server: &Server) -> u64 {
     let cold_bytes = server.engine.store.device_bytes();
-    server.memory.accounting.used().saturating_sub(server.engine.oplog.heap_bytes()) + cold_bytes
+    server.memory.accounting.used().saturating_sub(server.engine.oplog.heap_bytes())
+        + cold_bytes
+        + server.engine.store.compaction.saved_bytes()
 }

@@ -36,6 +36,27 @@ const SPARE_FDS: u64 = 8192;
 /// The descriptors that the server needs in any case. Like the limit, they belong to the process.
 static ESSENTIAL_FDS: AtomicU64 = AtomicU64::new(FILE_FDS);
 
+/// The memory of the program, of training a dictionary and of a snapshot, whatever the amount of data.
+const FIXED_OVERHEAD_BYTES: u64 = 32 << 20;
+
+/// Returns the bytes that the data may take within the memory limit of the cgroup, if it has one. A
+/// quarter is left for buffers and fragmentation. Warns if `maxmemory` leaves far less.
+pub fn check_cgroup_memory(config: &Config) -> Option<u64> {
+    let (limit, maxmemory) =
+        (tsubame_base::sys::os::cgroup_memory_limit()?, config.maxmemory.get());
+    let usable = (limit / 4 * 3).saturating_sub(FIXED_OVERHEAD_BYTES).max(limit / 4);
+    if maxmemory > usable.max((limit / 10 * 9).min(limit.saturating_sub(FIXED_OVERHEAD_BYTES))) {
+        tracing::warn!(
+            "maxmemory ({} MB) does not fit in the memory limit of this cgroup ({} MB), so the \
+             kernel may kill the server. Set maxmemory to {}mb, or raise that limit",
+            maxmemory >> 20,
+            limit >> 20,
+            usable >> 20
+        );
+    }
+    Some(usable)
+}
+
 /// Raises the open files limit as far as is useful and allowed. The server works without that.
 pub fn raise_open_files_limit(config: &Config) {
     let Rlimit { current: Some(soft), maximum } = getrlimit(Resource::Nofile) else { return };

@@ -2,8 +2,8 @@
 //! `dispatch/maintenance/defrag.rs` does the work. See `docs/internals/defragmentation.md`.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 
 use parking_lot::Mutex;
@@ -23,8 +23,8 @@ const BACKOFF_FACTOR: u64 = 100;
 const BACKOFF_MS_MIN: u64 = 10_000;
 /// A trim starts a pass at this fraction of the thresholds.
 const TRIM_DIVISOR: u64 = 8;
-/// Dirty pages beyond `maxmemory` are purged if they exceed one part in this many of the limit.
-const DIRTY_DIVISOR: u64 = 32;
+/// Near `maxmemory`, dirty pages are purged if they exceed one part in this many of the limit.
+const DIRTY_DIVISOR: u64 = 64;
 const DIRTY_BYTES_MIN: u64 = 2 << 20;
 
 /// The state of active defragmentation.
@@ -43,10 +43,6 @@ pub struct DefragState {
 pub struct WorkerPass {
     /// The home shards that are not complete.
     pub shards: VecDeque<(usize, ShardDefrag)>,
-    /// The time that the worker may still use in the current tick.
-    pub budget_us: u64,
-    /// A task for this pass has been posted and has not ended.
-    pub has_task: bool,
     pub used_us: u64,
     pub hits: u64,
     pub misses: u64,
@@ -116,9 +112,13 @@ impl DefragState {
         self.cpu_percent.load(Ordering::Relaxed)
     }
 
-    /// Starts, continues or ends a pass. Returns its parts by worker, or none if no pass is
-    /// running.
-    pub fn tick(&self, server: &Server) -> Vec<Arc<Mutex<WorkerPass>>> {
+    /// Returns a worker's part of the current pass. It is dropped when that ends.
+    pub fn part(&self, worker: usize) -> Weak<Mutex<WorkerPass>> {
+        self.controller.lock().pass.get(worker).map(Arc::downgrade).unwrap_or_default()
+    }
+
+    /// Starts, continues or ends a pass.
+    pub fn tick(&self, server: &Server) {
         let mut controller = self.controller.lock();
         controller.advance_trim(server);
         let percent = controller.tick(server, self.cpu_percent());
@@ -128,7 +128,6 @@ impl DefragState {
             allocator::set_defers_purging(percent > 0);
         }
         self.timer.update(percent > 0, unix_ms());
-        controller.pass.clone()
     }
 }
 
@@ -143,7 +142,11 @@ impl Controller {
         }
         let maxmemory = config.maxmemory.get();
         let is_tiered = server.engine.store.is_tiered();
-        self.purge_if_needed(if is_tiered { memory_budget(maxmemory) } else { maxmemory });
+        self.purge_if_needed(if is_tiered {
+            memory_budget(maxmemory)
+        } else {
+            server.engine.store.compaction.memory_limit()
+        });
         let max = config.active_defrag_cycle_max.get();
         let effort = |it: Fragmentation| if is_forced { max } else { it.cpu_percent(config) };
         // A part is locked while its worker runs a slice.
@@ -214,14 +217,16 @@ impl Controller {
     }
 
     /// The allocator keeps unused pages for ten seconds, and reuses them only in the same arena.
-    /// This releases them early if they take the process beyond `maxmemory`.
+    /// This releases them early if they take the process close to `maxmemory`.
     fn purge_if_needed(&mut self, maxmemory: u64) {
         if maxmemory == 0 || self.is_purging() {
             return;
         }
         let [active, dirty] = allocator::arena_pages()
             .fold([0; 2], |[a, b], [active, dirty]| [a + active, b + dirty]);
-        if active + dirty > maxmemory && dirty > DIRTY_BYTES_MIN.max(maxmemory / DIRTY_DIVISOR) {
+        if active + dirty > maxmemory / 8 * 7
+            && dirty > DIRTY_BYTES_MIN.max(maxmemory / DIRTY_DIVISOR)
+        {
             self.start_purge(|| ());
         }
     }

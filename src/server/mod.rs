@@ -179,9 +179,11 @@ pub struct Memory {
     pub open_dumps: parking_lot::Mutex<Vec<Weak<parking_lot::Mutex<PayloadWriter>>>>,
     pub lazy_free: tsubame_base::sys::LazyFree,
     pub defrag: DefragState,
-    /// If the last snapshot that was loaded came from a server with many compressed strings: about
+    /// If the last snapshot that was loaded came from a server with many compressed values: about
     /// the memory that this server used. Otherwise 0.
     pub loaded_bytes_max: AtomicU64,
+    /// The Unix time of the last eviction, within a second.
+    pub evicted_at_ms: AtomicU64,
     pub huge_pages: parking_lot::Mutex<HugePagePolicy>,
 }
 

@@ -736,7 +736,7 @@ directives! {
     /// Maximum number of entries in a stream node. 0 means no limit.
     stream_node_max_entries: Int = int("stream-node-max-entries", 100, 0, i64::MAX),
     // Specific to Tsubame.
-    /// Compresses idle strings in memory, with dictionaries that are trained on the data.
+    /// Compresses idle strings and hashes in memory, and the inner nodes of long lists and streams.
     string_compression: Bool = yes_no("string-compression", true),
     /// Service manager to notify when the server is ready.
     supervised: Enum<Supervised> = choice("supervised", Supervised::No).immutable(),

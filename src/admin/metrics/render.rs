@@ -100,6 +100,8 @@ pub(super) fn write_field(
 fn write_compaction(page: &mut Exposition, fields: &Fields<'_>) {
     for (field, metric) in [
         ("compressed_strings", "tsubame_compressed_strings"),
+        ("compressed_hashes", "tsubame_compressed_hashes"),
+        ("compressed_nodes", "tsubame_compressed_nodes"),
         ("compression_saved_bytes", "tsubame_compression_saved_bytes"),
         ("mem_compression_dictionaries", "tsubame_compression_dictionaries_bytes"),
         ("hash_templates", "redis_hash_templates"),

@@ -179,7 +179,7 @@ impl<'a> Pattern<'a> {
     fn names_expired_field(&self, ks: &Keyspace<'_>, element: &[u8], name: &mut Vec<u8>) -> bool {
         let Self::Key { field: Some(field), .. } = self else { return false };
         self.key_for(element, name);
-        let hash = ks.peek_shared(&ks.key(name)).and_then(|found| found.typed::<Hash>().ok());
+        let hash = ks.peek_shared(&ks.key(name)).and_then(|found| found.hash().ok());
         hash.is_some_and(|it| {
             it.get(field, ks.expiry_cutoff_ms()).is_none() && it.get(field, 0).is_some()
         })

@@ -98,8 +98,8 @@ fn store_sum(
     let stored = hash.set(name, sum, Ttl::Keep, &limits, expiry_cutoff_ms);
     changes.has_expired = stored == SetOutcome::ReplacedExpired;
     changes.finish(hash);
-    let (_, expires_at_ms) =
-        hash.get_with_expiry(name, expiry_cutoff_ms).expect("the field was just set");
+    let field = changes.is_volatile.then(|| hash.get_with_expiry(name, expiry_cutoff_ms));
+    let expires_at_ms = field.flatten().and_then(|(_, expiry)| expiry);
     let subkeys = super::subkeys_of(cx, [name]);
     super::notify_changes(cx, key, (event, subkeys), changes);
     if let Some(at) = expires_at_ms.filter(|_| cx.server.propagates_for_redis_7()) {

@@ -137,14 +137,16 @@ static HSTRLEN: CommandSpec = CommandSpec {
 
 fn hget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
-    let value = cx.ks.read::<Hash>(&key)?.and_then(|hash| hash.get(args.at(2), expiry_cutoff_ms));
+    let hash = cx.ks.read_hash(&key)?;
+    let value = hash.as_ref().and_then(|hash| hash.get(args.at(2), expiry_cutoff_ms));
     bulk_or_null(&mut cx.reply, value);
     Ok(())
 }
 
 fn hmget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
-    let hash = cx.ks.read::<Hash>(&key)?;
+    let hash = cx.ks.read_hash(&key)?;
+    let hash = hash.as_ref();
     cx.reply.array(args.len() - 2);
     for name in args.from(2).iter() {
         bulk_or_null(&mut cx.reply, hash.and_then(|hash| hash.get(name, expiry_cutoff_ms)));
@@ -218,14 +220,15 @@ fn hlen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn hexists(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let found =
-        cx.ks.read::<Hash>(&key)?.is_some_and(|hash| hash.contains(args.at(2), expiry_cutoff_ms));
+        cx.ks.read_hash(&key)?.is_some_and(|hash| hash.get(args.at(2), expiry_cutoff_ms).is_some());
     cx.reply.int(i64::from(found));
     Ok(())
 }
 
 fn hstrlen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
-    let value = cx.ks.read::<Hash>(&key)?.and_then(|hash| hash.get(args.at(2), expiry_cutoff_ms));
+    let hash = cx.ks.read_hash(&key)?;
+    let value = hash.as_ref().and_then(|hash| hash.get(args.at(2), expiry_cutoff_ms));
     cx.reply.len_int(value.map_or(0, Value::len));
     Ok(())
 }

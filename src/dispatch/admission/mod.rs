@@ -193,11 +193,11 @@ fn check_refusals(call: &mut Call<'_>, restrictions: Restrictions) -> CommandRes
     if restrictions.contains(Restrictions::PERSISTENCE) {
         check_persistence(call)?;
     }
-    if call.executor.eviction.is_oom && memory::may_allocate(call) {
+    if call.executor.eviction.pressure.refuses_writes() && memory::may_allocate(call) {
         // A key may have become eligible since the census.
         call.executor.check_oom();
     }
-    if call.executor.eviction.is_oom && call.has_flag(Flags::DENYOOM) {
+    if call.executor.eviction.pressure.refuses_writes() && call.has_flag(Flags::DENYOOM) {
         return Err(CommandError::OutOfMemory);
     }
     if restrictions.contains(Restrictions::FEW_REPLICAS) && call.has_flag(Flags::WRITE) {
@@ -218,7 +218,8 @@ fn check_delays(call: &mut Call<'_>, restrictions: Restrictions) -> CommandResul
     if restrictions.contains(Restrictions::PAUSE) && is_paused(call) {
         return Err(WaitReason::Pause.into());
     }
-    let waits_for_memory = call.executor.eviction.is_stalled() && memory::may_allocate(call);
+    let waits_for_memory =
+        call.executor.eviction.pressure.delays_writes() && memory::may_allocate(call);
     call.executor.eviction.has_parked_clients |= waits_for_memory;
     if waits_for_memory && restrictions.contains(Restrictions::BUSY_SCRIPT) {
         // The busy script may hold the keys that have to be evicted.

@@ -1,104 +1,272 @@
-//! Runs the sweeps that make idle entries compact: in the background, and before an eviction. See
-//! `docs/internals/compact-entries.md`.
+//! Runs the sweeps that make entries compact: in the background, and when memory is short.
+//!
+//! The store knows its *pending* bytes, which compaction has not tried yet. The closer it is to its
+//! memory limit, the fewer it may have. The rest is a *debt*, which the urgent sweep pays off, and for
+//! which no key is evicted. See `docs/internals/compact-entries.md`.
 
 use std::sync::atomic::Ordering;
 
-use tsubame_storage::keyspace::{Sweep, SweepStep};
+use tsubame_base::sys::temporary::counted_balance;
+use tsubame_storage::keyspace::{Compressor, Sweep, SweepPosition, SweepStep, Urgency};
 
 use super::cron::ticks_per_second;
-use super::memory::{EvictionStop, SLACK_DIVISOR, budget_us};
+use super::memory::{SLACK_DIVISOR, budget_us};
+use super::pressure::{MemoryPressure, Relief, Shortfall};
 use crate::dispatch::executor::Executor;
-use crate::dispatch::task::{TASK_SLICE_US, Task, TaskProgress};
+use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
 use crate::server::RejectReason;
-use crate::session::Message;
+use crate::server::command::Stop;
 
-/// The share of a worker's time for the background sweep, in thousandths: while it only searches,
-/// and while it finds work.
-const SEARCH_PERMILLE: u64 = 5;
-const WORK_PERMILLE: u64 = 200;
+/// At the limit, 1/N of it may be pending: less than the fifth that the guarantee leaves free. The
+/// second value applies before the first key is evicted, or a write is refused.
+const PENDING_DIVISOR: u64 = 8;
+const STRICT_PENDING_DIVISOR: u64 = 64;
+/// Fewer bytes would not pay for a dictionary.
+const PENDING_BYTES_MIN: u64 = 1 << 20;
+/// Each free byte allows this many more, which spreads the work over the writes that fill a server.
+const PENDING_PER_FREE_BYTE: u64 = 3;
+/// The last 1/N of the limit does not count as free, because compaction leaves sparse pages behind.
+const RESERVE_DIVISOR: u64 = 12;
+
+/// The urgent sweep takes entries in use if it keeps sparing this many times as much as it takes.
+const SPARED_FACTOR_MAX: u64 = 4;
+
+/// A worker that does not write runs the urgent sweep only once in this time.
+const URGENT_INTERVAL_MS: u64 = 5;
+
+/// For this time after an eviction, the cache *overflows* anyway. Hot values then keep their share,
+/// and no write waits for a better dictionary.
+const OVERFLOW_MS: u64 = 10_000;
+
+/// The share of a worker's time for the background sweep.
+const BACKGROUND_PERCENT: u64 = 20;
+/// The entries that it may visit in a second without finding work: while the keyspace changes, when
+/// the search never ends, and otherwise. It earns another visit for this many bytes of work.
+const BUSY_VISITS_PER_SECOND: u64 = 4000;
+const VISITS_PER_SECOND: u64 = 40_000;
+const BYTES_PER_VISIT: u64 = 64;
 
 /// The minimum time between the starts of two passes over the home shards.
 const PASS_INTERVAL_MS: u64 = 1000;
 
-/// An urgent sweep may visit this many further entries for each one that it makes compact, and for
-/// each one that it can take in its next lap. Eviction starts when these visits are used up.
-const VISITS_PER_COMPACTED: usize = 16;
-const VISITS_PER_POSTPONED: usize = 4;
-const VISITS_MAX: usize = 1024;
-
-/// It searches longer if the alternative is to refuse writes.
-const STRICT_VISITS_PER_COMPACTED: usize = 256;
-
-/// After this many eviction cycles in which it has found nothing, it runs in only one of this many.
-const PROBE_INTERVAL: u32 = 32;
+/// A limit on the memory in use.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::dispatch) struct MemoryLimit {
+    pub(in crate::dispatch) bytes: u64,
+    /// The pending bytes that are allowed when it is reached.
+    pending_bytes: u64,
+}
 
 /// The state of a worker's background sweep.
 #[derive(Debug, Default)]
 pub(in crate::dispatch) struct BackgroundSweep {
-    /// The next home shard of the running background pass.
+    /// The current home shard of the running pass.
     shard: Option<usize>,
+    position: SweepPosition,
     next_pass_ms: u64,
     /// The counters that showed the activity of the server when the last pass started.
-    activity: [u64; 4],
-    has_postponed: bool,
-    /// The time that the background sweep may still use in this tick, if it finds work.
-    budget_us: u64,
-    has_task: bool,
+    activity: [u64; 6],
+    needs_another_pass: bool,
+    /// The entries that it may still visit.
+    visits: u64,
+    /// The changes of all workers at the last tick.
+    changes: u64,
 }
 
-/// The state of a worker's urgent sweep.
+/// The state of a worker's urgent sweep, which makes *revolutions* through all shards.
 #[derive(Debug, Default)]
 pub(in crate::dispatch) struct UrgentSweep {
-    /// The entries that it may still visit.
-    visits: usize,
-    /// The eviction cycles that have ended since it last found work.
-    unsuccessful_cycles: u32,
-    last_cycle_ms: u64,
-    /// While it runs out of time: the fewest bytes by which `maxmemory` has been exceeded.
-    lowest_excess: Option<u64>,
+    /// The shards that the revolution has passed, starting at one that depends on the worker.
+    passed_shards: usize,
+    position: SweepPosition,
+    /// See [`Sweep::Urgent`].
+    density_min: u64,
+    has_found_work: bool,
+    /// The bytes that it has spared, minus a multiple of those that it has tried since.
+    spared_bytes: u64,
+    /// The lowest debt since there last was none.
+    lowest_debt: Option<u64>,
+    /// When it last left a debt, the worker's number of changes at that time, and the reason.
+    last_shortfall: Option<(u64, u64, Shortfall)>,
 }
 
-impl UrgentSweep {
-    /// Returns `false` if this eviction cycle goes without a sweep.
-    fn start_cycle(&mut self, now_ms: u64) -> bool {
-        if std::mem::replace(&mut self.last_cycle_ms, now_ms).abs_diff(now_ms) > PASS_INTERVAL_MS {
-            (self.visits, self.unsuccessful_cycles) = (VISITS_MAX, 0);
-        }
-        let cycles = self.unsuccessful_cycles;
-        let is_due = cycles < PROBE_INTERVAL || cycles.is_multiple_of(PROBE_INTERVAL);
-        self.unsuccessful_cycles = cycles.wrapping_add((!is_due).into());
-        self.visits = self.visits.max(if is_due { VISITS_PER_COMPACTED } else { 0 });
-        is_due
+impl MemoryLimit {
+    /// If it `is_strict`, nearly all values must be compact before it counts as exceeded.
+    #[inline]
+    pub(in crate::dispatch) fn new(bytes: u64, is_strict: bool) -> Self {
+        let pending_bytes =
+            if is_strict { bytes / STRICT_PENDING_DIVISOR } else { bytes / PENDING_DIVISOR };
+        Self { bytes, pending_bytes: pending_bytes.max(PENDING_BYTES_MIN) }
     }
 
-    /// Returns `true` if the step has earned visits.
-    fn record(&mut self, step: SweepStep, is_strict: bool) -> bool {
-        let work = step.compacted + step.sampled;
-        let per_compacted =
-            if is_strict { STRICT_VISITS_PER_COMPACTED } else { VISITS_PER_COMPACTED };
-        let gained = work * per_compacted + step.postponed * VISITS_PER_POSTPONED;
-        self.visits = (self.visits + gained).saturating_sub(step.visited.max(1)).min(VISITS_MAX);
-        if work > 0 {
-            self.unsuccessful_cycles = 0;
-        }
-        gained > 0 && self.visits > 0
-    }
-
-    fn end_cycle(&mut self) {
-        self.unsuccessful_cycles = self.unsuccessful_cycles.wrapping_add(1);
-        self.lowest_excess = None;
+    fn usable_bytes(self) -> u64 {
+        self.bytes - self.bytes / RESERVE_DIVISOR
     }
 }
 
 impl Executor {
-    /// Gives the background sweep its time for this cron tick, and starts a pass if the keyspace
-    /// may have changed since the last one.
-    pub fn compaction_cron(&mut self) {
+    /// Returns `true` if some worker has evicted a key recently.
+    pub(super) fn is_overflowing(&self) -> bool {
+        self.now_ms.abs_diff(self.server.memory.evicted_at_ms.load(Ordering::Relaxed)) < OVERFLOW_MS
+    }
+
+    /// Rarely writes the time, because all workers read it.
+    pub(super) fn record_overflow(&self) {
+        let evicted_at_ms = &self.server.memory.evicted_at_ms;
+        if self.now_ms.abs_diff(evicted_at_ms.load(Ordering::Relaxed)) > OVERFLOW_MS / 10 {
+            evicted_at_ms.store(self.now_ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns by how many bytes the memory in use would exceed `limit` even without a debt.
+    pub(in crate::dispatch) fn excess_after_compaction(&self, limit: MemoryLimit) -> u64 {
+        // Other workers change both numbers concurrently.
+        let before = self.debt_at(limit);
+        let excess = self.server.memory_above(limit.bytes);
+        // The allocator's rounding is freed too.
+        excess.saturating_sub(2 * before.max(self.debt_at(limit)))
+    }
+
+    /// Returns the debt that there would be without any free memory. With tiered storage, demotion
+    /// makes room instead.
+    #[inline]
+    pub(super) fn debt_at(&self, limit: MemoryLimit) -> u64 {
+        let store = self.store();
+        let pending = if store.is_tiered() { 0 } else { store.compaction.counted_pending_bytes() };
+        pending.saturating_sub(limit.pending_bytes)
+    }
+
+    fn debt(&self, limit: MemoryLimit) -> u64 {
+        let debt @ 1.. = self.debt_at(limit) else { return 0 };
+        // This is cheaper to check than the exact amount of free memory.
+        let free_bytes_needed = (debt / PENDING_PER_FREE_BYTE).min(limit.usable_bytes());
+        let above = self.server.memory_above(limit.usable_bytes() - free_bytes_needed);
+        let free_bytes = free_bytes_needed.saturating_sub(above);
+        if above == 0 { 0 } else { debt - PENDING_PER_FREE_BYTE * free_bytes }
+    }
+
+    /// Runs the urgent sweep if there is a debt. `has_writer` says that a write is waiting for it.
+    /// No latch may be held.
+    pub(super) fn compact_if_needed(
+        &mut self,
+        limit: MemoryLimit,
+        has_writer: bool,
+    ) -> MemoryPressure {
+        let (changes, now_ms) = (self.stats.dirty.get(), self.now_ms);
+        let is_resting = self.cron.urgent_sweep.last_shortfall.is_some_and(|(at_ms, old, why)| {
+            now_ms.abs_diff(at_ms) < URGENT_INTERVAL_MS
+                && (why == Shortfall::Waiting || old == changes && !has_writer)
+        });
+        let relief = match self.debt(limit) {
+            0 => Ok(()),
+            _ if is_resting => Err(Shortfall::Waiting),
+            _ => {
+                let relief = self.run_urgent_sweep(limit);
+                self.cron.urgent_sweep.last_shortfall =
+                    relief.err().map(|it| (now_ms, changes, it));
+                relief
+            }
+        };
+        if relief.is_ok() {
+            self.cron.urgent_sweep.lowest_debt = None;
+            return MemoryPressure::None;
+        }
+        // A debt can be large from the start, after the limit was lowered. It must only not grow.
+        let debt = self.debt(limit);
+        let lowest = self.cron.urgent_sweep.lowest_debt.get_or_insert(debt);
+        *lowest = debt.min(*lowest);
+        let has_slack = debt <= *lowest + limit.bytes / SLACK_DIVISOR
+            || relief == Err(Shortfall::Waiting)
+                && self.server.memory_above(limit.usable_bytes()) == 0;
+        MemoryPressure::new(relief, has_slack)
+    }
+
+    /// Returns `true` if a task that replays writes must wait until memory has been freed, by
+    /// compaction or by demotion to tiered storage.
+    pub fn must_wait_for_memory(&mut self) -> bool {
+        if self.store().is_tiered() {
+            return self.must_wait_for_demotion();
+        }
+        let mut bytes = self.store().compaction.memory_limit();
+        if bytes == 0 && self.server.status.is_rejecting(RejectReason::Loading) {
+            bytes = self.server.memory.loaded_bytes_max.load(Ordering::Relaxed);
+        }
+        let limit = MemoryLimit::new(bytes, false);
+        if bytes == 0 || self.is_nested() || self.debt_at(limit) == 0 {
+            return false;
+        }
+        self.publish_memory();
+        match self.compact_if_needed(limit, true) {
+            // The task itself may own the keys that the sweep waits for.
+            MemoryPressure::Stalled => self.store().compaction.dictionaries.is_training(),
+            pressure => pressure.delays_writes(),
+        }
+    }
+
+    fn run_urgent_sweep(&mut self, limit: MemoryLimit) -> Relief {
+        let (server, start) = (self.server.clone(), self.ticks());
+        let (store, compaction) = (&server.engine.store, &server.engine.store.compaction);
+        let budget_us = budget_us(server.config.maxmemory_eviction_tenacity.get());
+        let overflows = self.is_overflowing();
+        let mut compressor =
+            compaction.compressor(if overflows { Urgency::Immediate } else { Urgency::High });
+        let shard_count = store.shards.count();
+        let first_shard = self.worker_id * shard_count / server.worker_count();
+        while !compressor.is_waiting() {
+            let UrgentSweep { passed_shards, mut position, density_min, spared_bytes, .. } =
+                self.cron.urgent_sweep;
+            let sweep =
+                Sweep::Urgent { density_min, takes_all: spared_bytes > compaction.pending_bytes() };
+            let shard = (first_shard + passed_shards) % shard_count;
+            let step = self.run_sweep_step(shard, &mut position, sweep, &mut compressor);
+            let step = step.unwrap_or(SweepStep { has_ended_shard: true, ..SweepStep::default() });
+            let state = &mut self.cron.urgent_sweep;
+            state.record(step, position);
+            if state.passed_shards == shard_count {
+                // Some database has at least the average density. If it is locked, all are tried.
+                let has_found_work = std::mem::take(&mut state.has_found_work);
+                let average = 1000 * compaction.pending_bytes() / store.key_count().max(1);
+                let skips = has_found_work && !server.status.is_rejecting(RejectReason::Loading);
+                (state.passed_shards, state.density_min) = (0, if skips { average / 2 } else { 0 });
+                if !has_found_work && density_min == 0 {
+                    compaction.dictionaries.train_now();
+                    break;
+                }
+            }
+            self.publish_memory();
+            if self.debt(limit) == 0 {
+                return Ok(());
+            } else if self.micros(self.ticks().wrapping_sub(start)) > budget_us.max(TASK_SLICE_US) {
+                return Err(Shortfall::OutOfTime);
+            }
+        }
+        Err(Shortfall::Waiting)
+    }
+
+    /// Returns `None` if the shard is busy.
+    fn run_sweep_step(
+        &mut self,
+        shard: usize,
+        position: &mut SweepPosition,
+        sweep: Sweep,
+        compressor: &mut Compressor<'_>,
+    ) -> Option<SweepStep> {
+        self.server.engine.store.shards.spin_lock(&mut self.held, shard).then_some(())?;
+        let step = self.keyspace(0).sweep_step(shard, position, sweep, compressor);
+        self.release();
+        Some(step)
+    }
+
+    /// Starts a pass of the background sweep if the keyspace may have changed since the last one.
+    /// Returns the percentage of this cron tick that it needs.
+    pub(super) fn start_sweep_tick(&mut self) -> u64 {
         let server = self.server.clone();
-        let (compaction, max) = (&server.engine.store.compaction, server.config.maxmemory.get());
+        let compaction = &server.engine.store.compaction;
         if self.worker_id == 0 {
             compaction.dictionaries.tick(compaction.is_forced);
-            if max == 0 || server.memory_above(max / 8 * 7) == 0 {
+            // The growth must cause no debt, or reads would keep the urgent sweep busy.
+            let room = MemoryLimit::new(compaction.memory_limit() / 8 * 7, false);
+            if room.bytes == 0 || server.memory_above(room.bytes) + self.debt(room) == 0 {
                 compaction.count_read_growth(u64::MAX);
             }
         }
@@ -108,114 +276,66 @@ impl Executor {
         if state.shard.is_none() && (is_due || compaction.is_forced) {
             let activity = [
                 server.total(|worker| worker.dirty.get()),
-                server.engine.store.key_count(),
+                compaction.pending_bytes(),
                 compaction.hot_entries.load(Ordering::Relaxed),
-                u64::from(compaction.dictionaries.generation()) << 1
-                    | u64::from(server.config.string_compression.get()),
+                compaction.dictionaries.generation().into(),
+                compaction.dictionaries.trainings().into(),
+                server.config.string_compression.get().into(),
             ];
             state.next_pass_ms = self.now_ms + PASS_INTERVAL_MS;
             let has_changed = std::mem::replace(&mut state.activity, activity) != activity;
-            if std::mem::take(&mut state.has_postponed) || has_changed {
+            if std::mem::take(&mut state.needs_another_pass) || has_changed {
                 state.shard = Some(self.worker_id);
             }
         }
-        state.budget_us = 1000 * WORK_PERMILLE / ticks_per_second(&server.config);
-        if state.shard.is_some() && !std::mem::replace(&mut state.has_task, true) {
-            let task = Task::background(Self::run_background_sweep);
-            server.post(self.worker_id, Message::from(task));
+        if state.shard.is_none() {
+            return 0;
         }
+        let changes = server.total(|worker| worker.dirty.get());
+        let is_busy = std::mem::replace(&mut state.changes, changes) != changes;
+        let rate = if is_busy { BUSY_VISITS_PER_SECOND } else { VISITS_PER_SECOND };
+        state.visits = rate.min(state.visits + rate / ticks_per_second(&server.config));
+        BACKGROUND_PERCENT
     }
 
-    /// Makes entries compact until the memory in use is within `max`, or too few are left. No latch
-    /// may be held. Fails if eviction should wait, because more memory is about to be freed.
-    pub(in crate::dispatch) fn compact_before_evicting(
-        &mut self,
-        max: u64,
-    ) -> Result<(), EvictionStop> {
+    pub(super) fn run_sweep_slice(&mut self) -> TaskProgress {
         let (server, start) = (self.server.clone(), self.ticks());
-        if !self.cron.urgent_sweep.start_cycle(self.now_ms) {
-            return Ok(());
-        }
         let store = &server.engine.store;
-        let budget_us = budget_us(server.config.maxmemory_eviction_tenacity.get());
-        let mut compressor = store.compaction.compressor(true);
-        while self.cron.urgent_sweep.visits > 0
-            && server.memory_above(max) > 0
-            && let Some(shard) = store.random_populated_shard()
+        let mut compressor = store.compaction.compressor(Urgency::Low);
+        while let BackgroundSweep { shard: Some(shard), mut position, visits: 1.., .. } =
+            self.cron.sweep
+            && !compressor.is_waiting()
         {
-            if compressor.lacks_dictionary() {
-                return Err(EvictionStop::Blocked);
+            if self.micros(self.ticks().wrapping_sub(start)) >= TASK_SLICE_US {
+                return TaskProgress::More;
             }
-            let step = match store.shards.try_lock(&mut self.held, shard) {
-                true => self.keyspace(0).sweep_step(shard, Sweep::Urgent, &mut compressor),
-                false => SweepStep::default(),
+            let balance = counted_balance();
+            let Some(step) =
+                self.run_sweep_step(shard, &mut position, Sweep::Background, &mut compressor)
+            else {
+                return TaskProgress::Stopped(Stop::Retry);
             };
-            self.release();
-            self.publish_memory();
-            let is_late = self.micros(self.ticks().wrapping_sub(start)) > budget_us;
-            let is_strict = self.eviction_policy().is_none() && !self.ignores_maxmemory();
-            let state = &mut self.cron.urgent_sweep;
-            // Without progress, the visits are used up soon.
-            if state.record(step, is_strict) && is_late {
-                // Compression is slower than writing, so writes must not outrun it. Without an
-                // eviction policy, they may not exceed the limit at all.
-                let excess = server.memory_above(max);
-                let lowest = state.lowest_excess.map_or(excess, |lowest| lowest.min(excess));
-                state.lowest_excess = Some(lowest);
-                let is_outrun = is_strict || excess > lowest + max / SLACK_DIVISOR;
-                return Err(if is_outrun { EvictionStop::Blocked } else { EvictionStop::TimedOut });
-            }
-        }
-        self.cron.urgent_sweep.end_cycle();
-        Ok(())
-    }
-
-    /// Returns `true` if a task that replays writes must wait until memory has been freed, by
-    /// compaction or by demotion to tiered storage.
-    pub fn must_wait_for_memory(&mut self) -> bool {
-        if self.store().is_tiered() {
-            return self.must_wait_for_demotion();
-        }
-        let (server, mut max) = (self.server.clone(), self.server.config.maxmemory.get());
-        let is_loading = server.status.is_rejecting(RejectReason::Loading);
-        if max == 0 && is_loading {
-            max = server.memory.loaded_bytes_max.load(Ordering::Relaxed);
-        }
-        // A primary evicts or refuses writes instead.
-        if max == 0 || !(is_loading || self.ignores_maxmemory()) || self.is_nested() {
-            return false;
-        }
-        self.publish_memory();
-        server.memory_above(max) > 0
-            && self.compact_before_evicting(max) == Err(EvictionStop::Blocked)
-    }
-
-    fn run_background_sweep(&mut self) -> TaskProgress {
-        let (server, start) = (self.server.clone(), self.ticks());
-        let (store, max) = (&server.engine.store, server.config.maxmemory.get());
-        let is_short = !store.is_tiered() && max > 0 && server.memory_above(max / 4 * 3) > 0;
-        let sweep = Sweep::Background { is_short };
-        let (mut compressor, mut has_worked) = (store.compaction.compressor(false), false);
-        while let Some(shard) = self.cron.sweep.shard
-            && self.micros(self.ticks().wrapping_sub(start)) < TASK_SLICE_US
-            && store.shards.spin_lock(&mut self.held, shard)
-        {
-            let step = self.keyspace(0).sweep_step(shard, sweep, &mut compressor);
-            self.release();
+            store.compaction.count_read_growth((balance - counted_balance()).max(0) as u64);
             let state = &mut self.cron.sweep;
-            has_worked |= step.compacted + step.sampled > 0;
-            state.has_postponed |= step.postponed + step.locked > 0;
-            store.compaction.count_read_growth(step.freed_bytes as u64);
-            if step.has_ended_lap {
+            let earned = step.tried_bytes as u64 / BYTES_PER_VISIT;
+            state.visits = (state.visits + earned).saturating_sub(step.visited.max(1) as u64);
+            state.needs_another_pass |= step.needs_another_lap;
+            state.position = position;
+            if step.has_ended_shard {
                 let next = shard + server.worker_count();
                 state.shard = (next < store.shards.count()).then_some(next);
             }
         }
-        let used_us = self.micros(self.ticks().wrapping_sub(start)).max(TASK_SLICE_US);
-        let state = &mut self.cron.sweep;
-        let factor = if has_worked { 1 } else { WORK_PERMILLE / SEARCH_PERMILLE };
-        state.budget_us = state.budget_us.saturating_sub(used_us * factor);
-        state.has_task = state.shard.is_some() && state.budget_us > 0;
-        if state.has_task { TaskProgress::More } else { TaskProgress::Done }
+        TaskProgress::Done
+    }
+}
+
+impl UrgentSweep {
+    fn record(&mut self, step: SweepStep, position: SweepPosition) {
+        let (tried, spared) = (step.tried_bytes as u64, step.spared_bytes as u64);
+        self.has_found_work |= tried + spared > 0;
+        self.spared_bytes = (self.spared_bytes + spared).saturating_sub(SPARED_FACTOR_MAX * tried);
+        self.passed_shards += usize::from(step.has_ended_shard);
+        self.position = if step.has_ended_shard { SweepPosition::default() } else { position };
     }
 }

@@ -60,7 +60,7 @@ pub fn ticks_per_second(config: &Config) -> u64 {
 
 impl Executor {
     /// Deletes expired keys and hash fields from the home shards, within the time budget.
-    pub fn active_expire_cycle(&mut self) {
+    pub(super) fn active_expire_cycle(&mut self) {
         let server = self.server.clone();
         server.engine.store.trim_recent_expiries();
         let is_disabled = !server.debug.active_expire.load(Ordering::Relaxed)
@@ -116,7 +116,7 @@ impl Executor {
 
     /// Deletes expired keys that clients wrote directly to this replica. The primary does not know
     /// them and never deletes them.
-    pub fn expire_replica_keys(&mut self) {
+    pub(super) fn expire_replica_keys(&mut self) {
         let server = self.server.clone();
         let keys = &server.engine.store.replica_keys;
         let is_disabled = !server.debug.active_expire.load(Ordering::Relaxed);

@@ -1,19 +1,16 @@
-//! The background task that defragments the home shards of a worker. `server/defrag.rs` decides
+//! The scan that defragments the home shards of a worker. `server/defrag.rs` decides
 //! when it runs. See `docs/internals/defragmentation.md`.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tsubame_base::sys::allocator;
 use tsubame_base::sys::defrag::Defrag;
-use tsubame_storage::keyspace::Compaction;
+use tsubame_types::codec;
 
-use super::cron::ticks_per_second;
 use crate::dispatch::executor::Executor;
-use crate::dispatch::task::{TASK_SLICE_US, Task, TaskProgress};
+use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
 use crate::server::WorkerPass;
 use crate::server::command::Stop;
-use crate::session::Message;
 
 /// The number of allocations that are examined under one acquisition of a latch.
 const STEP_ALLOCATIONS: usize = 64;
@@ -21,40 +18,33 @@ const STEP_ALLOCATIONS: usize = 64;
 const STEP_ALLOCATIONS_MIN: usize = 8;
 
 impl Executor {
-    /// Gives each worker its time budget for this cron tick, if defragmentation is needed. Only one
-    /// worker calls this.
-    pub fn schedule_defrag(&self) {
-        let (server, state) = (&self.server, &self.server.memory.defrag);
-        let parts = state.tick(server);
-        let budget_us = 1_000_000 / ticks_per_second(&server.config) * state.cpu_percent() / 100;
-        for (worker, part) in parts.into_iter().enumerate() {
-            let shared = Arc::downgrade(&part);
-            // A worker holds the lock only during a slice, and so still has some budget.
-            let Some(mut part) = part.try_lock() else { continue };
-            part.budget_us = budget_us;
-            if part.shards.is_empty() || std::mem::replace(&mut part.has_task, true) {
-                continue;
-            }
-            drop(part);
-            let task = Task::background(move |executor| match shared.upgrade() {
-                Some(part) => executor.run_defrag_slice(&mut part.lock()),
-                // Defragmentation has been disabled.
-                None => TaskProgress::Done,
-            });
-            server.post(worker, Message::from(task));
+    /// Returns the percentage of this cron tick that defragmentation needs.
+    pub(super) fn start_defrag_tick(&mut self) -> u64 {
+        let state = &self.server.memory.defrag;
+        if self.worker_id == 0 {
+            state.tick(&self.server);
         }
+        let percent = state.cpu_percent();
+        self.cron.defrag =
+            if percent > 0 { state.part(self.worker_id) } else { Default::default() };
+        percent
     }
 
     /// Frees the memory that this thread caches, once for each trim.
     pub fn release_caches_if_trimming(&mut self) {
         let trims = self.server.memory.defrag.trims.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.cron.trims, trims) != trims {
-            Compaction::release_thread_contexts();
+            codec::release_thread_caches();
             allocator::flush_thread_cache();
         }
     }
 
-    fn run_defrag_slice(&mut self, part: &mut WorkerPass) -> TaskProgress {
+    pub(super) fn run_defrag_slice(&mut self) -> TaskProgress {
+        let Some(part) = self.cron.defrag.upgrade() else { return TaskProgress::Done };
+        let part = &mut *part.lock();
+        if part.shards.is_empty() {
+            return TaskProgress::Done;
+        }
         let (server, start) = (self.server.clone(), self.ticks());
         let config = &server.config;
         let slice_us = TASK_SLICE_US.min(config.active_defrag_cycle_us.get() as u64);
@@ -86,12 +76,10 @@ impl Executor {
             self.now_ms,
         );
         part.used_us += used_us;
-        part.budget_us = part.budget_us.saturating_sub(used_us);
-        part.has_task = part.budget_us > 0 && !part.shards.is_empty();
-        match (part.has_task, is_blocked) {
-            (false, _) => TaskProgress::Done,
-            (true, true) => TaskProgress::Stopped(Stop::Retry),
-            (true, false) => TaskProgress::More,
+        match (part.shards.is_empty(), is_blocked) {
+            (true, _) => TaskProgress::Done,
+            (false, true) => TaskProgress::Stopped(Stop::Retry),
+            (false, false) => TaskProgress::More,
         }
     }
 

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 use smallvec::SmallVec;
 use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
 use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
@@ -18,6 +20,8 @@ use tsubame_storage::keyspace::{
     CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool, KeyId, Promotion,
 };
 
+use super::compaction::MemoryLimit;
+use super::pressure::{MemoryPressure, Relief, Shortfall};
 use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
 use crate::server::RejectReason;
@@ -33,6 +37,11 @@ const EMPTY_ATTEMPTS_MAX: usize = 8;
 /// Limits the search for the last of a few keys, which may have been deleted since the census.
 const SAMPLE_ROUNDS_MAX: usize = 24;
 
+/// If the keys are evenly spread, the samples for several evictions are drawn together, up to this
+/// many. Their cache misses then overlap.
+const BATCH_SAMPLES_MAX: usize = 20;
+const BATCH_EVICTIONS_MAX: usize = 4;
+
 /// While eviction is blocked, writes may exceed `maxmemory` by 1/N before they wait.
 pub(in crate::dispatch) const SLACK_DIVISOR: u64 = 64;
 
@@ -42,9 +51,10 @@ const SKIPPED_DIVISOR: u64 = 32;
 
 /// A *census* is a cached count of the evictable keys in each shard, used to weight the sampling.
 /// It is valid for one eviction attempt per N keys, up to `CENSUS_ATTEMPTS_MAX` attempts, and for
-/// at most a millisecond.
+/// at most `CENSUS_MS`.
 const CENSUS_DIVISOR: u64 = 32;
-const CENSUS_ATTEMPTS_MAX: u64 = 256;
+const CENSUS_ATTEMPTS_MAX: u64 = 2048;
+const CENSUS_MS: u64 = 8;
 
 /// Eviction requires that the memory accounting was corrected within this time, because an
 /// untracked thread may have freed memory since.
@@ -57,8 +67,8 @@ const CORRECTIONS_MAX: usize = 8;
 /// much between two checks of one round.
 const UNCHECKED_BYTES: u64 = 16 << 10;
 
-/// Each eviction cycle also makes room for this much of what reads have expanded.
-const READ_GROWTH_BYTES_PER_CYCLE: u64 = 512;
+/// Each eviction also makes room for reads to expand 1/N of the size of its entry.
+const READ_GROWTH_DIVISOR: usize = 4;
 
 /// From this number of workers on, they borrow a sampler for each eviction cycle, because its census
 /// takes 8 KB.
@@ -71,16 +81,9 @@ static IDLE_SAMPLERS: Mutex<Vec<Box<Sampler>>> = Mutex::new(Vec::new());
 /// A worker's view of the memory limit.
 #[derive(Debug, Default)]
 pub struct EvictionState {
-    /// The limit is exceeded and no key can be evicted: commands that need memory are refused.
-    pub is_oom: bool,
-    /// The limit is exceeded and the time for eviction ran out.
-    pub is_behind: bool,
-    /// The limit is exceeded and eviction waits for a lock, or for memory that is being freed.
-    pub is_blocked: bool,
-    /// Eviction is blocked and the slack is used up: commands that need memory wait.
-    pub(in crate::dispatch) is_stalled: bool,
-    /// The flags above describe demotion to tiered storage instead of eviction.
-    pub(in crate::dispatch) is_demoting: bool,
+    pub pressure: MemoryPressure,
+    /// When the pressure was last derived.
+    checked_ms: u64,
     pub(in crate::dispatch) has_parked_clients: bool,
     /// When a client was parked because the copies of a snapshot, or the loads from tiered storage,
     /// are at their limit. It is retried in the next millisecond.
@@ -101,6 +104,9 @@ pub(in crate::dispatch) struct Sampler {
     /// The policy that the other fields belong to.
     policy: MaxmemoryPolicy,
     pool: EvictionPool,
+    /// The further evictions whose samples have been offered to the pool already.
+    sampled_evictions: usize,
+    rng: SmallRng,
     pub(in crate::dispatch) census: EvictableCounts,
     census_ms: u64,
     /// The number of attempts for which the census remains valid.
@@ -114,39 +120,21 @@ pub(in crate::dispatch) struct Sampler {
     pub(in crate::dispatch) needs_records: bool,
 }
 
-/// Why eviction stops although the limit is exceeded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::dispatch) enum EvictionStop {
-    NothingEligible,
-    Blocked,
-    TimedOut,
-}
-
 impl EvictionState {
     /// Returns `true` if commands that need memory are refused or delayed.
     #[inline]
     pub fn limits_writes(&self) -> bool {
-        self.is_oom || self.is_stalled
-    }
-
-    /// Returns `true` if commands that need memory must wait.
-    pub fn is_stalled(&self) -> bool {
-        self.is_stalled
-    }
-
-    pub(in crate::dispatch) fn waits_for_demotion(&self) -> bool {
-        self.is_stalled && self.is_demoting
+        self.pressure.refuses_writes() || self.pressure.delays_writes()
     }
 
     /// Returns `true` if the worker must check again soon, because nothing wakes it.
     pub fn must_poll(&self) -> bool {
-        self.is_blocked || self.polled_wait_ms.is_some()
+        self.pressure.is_blocked() || self.polled_wait_ms.is_some()
     }
 
     #[inline]
     pub(in crate::dispatch) fn reset(&mut self) {
-        (self.is_oom, self.is_behind, self.checked_balance) = (false, false, None);
-        (self.is_blocked, self.is_stalled, self.is_demoting) = (false, false, false);
+        (self.pressure, self.checked_balance) = (MemoryPressure::None, None);
         if self.lock_request.is_some() {
             self.lock_request = None;
         }
@@ -158,6 +146,8 @@ impl Sampler {
         Box::new(Self {
             policy,
             pool: EvictionPool::default(),
+            sampled_evictions: 0,
+            rng: SmallRng::from_rng(&mut rand::rng()),
             census: EvictableCounts::default(),
             census_ms: 0,
             census_attempts: 0,
@@ -192,7 +182,7 @@ pub(in crate::dispatch) fn may_allocate(call: &Call<'_>) -> bool {
 }
 
 impl Executor {
-    /// Evicts keys if `maxmemory` is exceeded. No latch may be held.
+    /// Frees memory if its limit is near or exceeded. No latch may be held.
     #[inline]
     pub fn evict_if_needed(&mut self) {
         match self.server.config.maxmemory.get() {
@@ -200,7 +190,15 @@ impl Executor {
                 self.eviction.reset();
                 self.effects.cold_values.promotion = Promotion::Always;
                 self.server.memory.over_limit_timer.update(false, self.now_ms);
+                let limit = MemoryLimit::new(self.store().compaction.memory_limit(), false);
+                if limit.bytes > 0 && self.debt_at(limit) > 0 {
+                    self.compact_for_cgroup(limit);
+                }
             }
+            // A command that needs memory checks again before it is refused.
+            _ if self.eviction.pressure.refuses_writes()
+                && !self.eviction.needs_census
+                && self.eviction.checked_ms == self.now_ms => {}
             max => self.enforce_maxmemory(max),
         }
     }
@@ -217,7 +215,8 @@ impl Executor {
     pub fn check_oom(&mut self) -> bool {
         self.eviction.needs_census = true;
         self.evict_if_needed();
-        self.eviction.is_oom
+        self.eviction.needs_census = false;
+        self.eviction.pressure.refuses_writes()
     }
 
     /// Returns `true`, and arranges a retry, if a snapshot has yet to copy one of the keys. No
@@ -271,7 +270,7 @@ impl Executor {
         let state = &mut self.eviction;
         // The snapshot may have copied their values, even if it is still at its limit.
         state.polled_wait_ms.take_if(|at| *at != self.now_ms).is_some()
-            | (!state.is_stalled && std::mem::take(&mut state.has_parked_clients))
+            | (!state.pressure.delays_writes() && std::mem::take(&mut state.has_parked_clients))
     }
 
     /// Publishes this worker's memory balance. If a buffer may have outgrown its retained capacity,
@@ -286,51 +285,90 @@ impl Executor {
         self.server.memory.accounting.share(self.worker_id).publish();
     }
 
+    /// Keeps values compact near the limit of the cgroup. That limit never evicts or refuses a write.
+    #[inline(never)]
+    fn compact_for_cgroup(&mut self, limit: MemoryLimit) {
+        if self.is_in_batch() && !self.is_nested() {
+            self.publish_memory();
+            self.eviction.pressure =
+                self.compact_if_needed(limit, self.eviction.has_parked_clients);
+            if self.eviction.pressure == MemoryPressure::None {
+                self.skip_checks_for(UNCHECKED_BYTES);
+            }
+        }
+    }
+
+    fn skip_checks_for(&mut self, bytes: u64) {
+        self.eviction.checked_balance = Some(temporary::counted_balance() + bytes as i64);
+    }
+
     fn enforce_maxmemory(&mut self, max: u64) {
-        let server = self.server.clone();
-        if self.demote_instead_of_evicting(&server, max) {
-            return;
-        } else if self.ignores_maxmemory() {
+        if !self.demote_instead_of_evicting(max) {
+            self.compact_and_evict(max);
+        }
+    }
+
+    pub(in crate::dispatch) fn compact_and_evict(&mut self, max: u64) {
+        if self.ignores_maxmemory() {
             return self.eviction.reset();
-        }
-        if self.is_eviction_paused() {
-            let is_oom = self.eviction.is_oom;
-            self.eviction.reset();
-            self.eviction.is_oom = is_oom;
+        } else if self.is_eviction_paused() {
+            if !self.eviction.pressure.refuses_writes() {
+                self.eviction.reset();
+            }
             return;
-        }
-        if self.is_nested() || !self.is_in_batch() {
+        } else if self.is_nested() || !self.is_in_batch() {
             return;
         }
         self.publish_memory();
         let lock_request = self.eviction.lock_request.take();
         self.eviction.reset();
-        let margin = max.min(UNCHECKED_BYTES * server.worker_count() as u64);
-        let used_margin = server.memory_above(max - margin);
-        let stop = if used_margin > margin { self.evict_some(max).err() } else { None };
-        if used_margin <= margin && !self.store().is_tiered() {
-            let room = if used_margin == 0 { UNCHECKED_BYTES as i64 } else { 0 };
-            self.eviction.checked_balance = Some(temporary::counted_balance() + room);
+        let is_strict = self.eviction_policy().is_none() || !self.is_overflowing();
+        // Hot values give up their share only at the last moment.
+        let is_full = is_strict && self.server.memory_above(max - max / SLACK_DIVISOR) > 0;
+        let lowest_limit = MemoryLimit::new(self.store().compaction.memory_limit(), is_full);
+        let mut pressure = self.compact_if_needed(lowest_limit, self.eviction.has_parked_clients);
+        let margin = max.min(UNCHECKED_BYTES * self.server.worker_count() as u64);
+        let used_margin = self.server.memory_above(max - margin);
+        if used_margin > margin {
+            pressure = self.evict_excess(MemoryLimit::new(max, is_strict), pressure);
+        } else if pressure == MemoryPressure::None && !self.store().is_tiered() {
+            self.skip_checks_for(if used_margin == 0 { UNCHECKED_BYTES } else { 0 });
         }
-        self.eviction.is_oom = stop == Some(EvictionStop::NothingEligible);
-        self.eviction.is_behind = stop == Some(EvictionStop::TimedOut);
-        self.eviction.is_blocked = stop == Some(EvictionStop::Blocked);
-        if self.eviction.is_blocked {
+        (self.eviction.pressure, self.eviction.checked_ms) = (pressure, self.now_ms);
+        let lock_table = &self.server.engine.store.lock_table;
+        if pressure.is_blocked()
+            && self.eviction.has_parked_clients
+            && lock_table.conflicts_with(KeyspaceAccess::Values)
+        {
+            let mut request = lock_request.unwrap_or_else(|| lock_table.request());
+            // Blocked eviction is polled, so there is nothing to wake.
+            request.wait(LockTarget::Keyspace(KeyspaceAccess::Values), Arc::new(|| ()));
+            self.eviction.lock_request = Some(request);
+        }
+        let is_over = used_margin > margin && pressure != MemoryPressure::None;
+        self.server.memory.over_limit_timer.update(is_over, self.now_ms);
+    }
+
+    /// Evicts what compaction cannot free. Returns the pressure from both.
+    fn evict_excess(&mut self, limit: MemoryLimit, compaction: MemoryPressure) -> MemoryPressure {
+        let (relief, max) = (self.evict_some(limit), limit.bytes);
+        let lacks_policy = self.eviction_policy().is_none();
+        if relief.is_ok() {
+            // Without an eviction policy, writes may not exceed the limit at all.
+            return match compaction {
+                MemoryPressure::Behind if lacks_policy => MemoryPressure::Outrun,
+                MemoryPressure::Blocked if lacks_policy => MemoryPressure::Stalled,
+                _ => compaction,
+            };
+        }
+        let (server, slack) = (&self.server, if lacks_policy { 0 } else { max / SLACK_DIVISOR });
+        let has_slack = relief != Err(Shortfall::Waiting) || {
             // The lazy-free thread publishes only when it has freed a whole value or database.
             let freed =
                 server.memory.accounting.share(server.worker_count()).freed_since_published();
-            let slack = if self.eviction_policy().is_some() { max / SLACK_DIVISOR } else { 0 };
-            self.eviction.is_stalled = server.memory_above(max) > freed + slack;
-            let lock_table = &server.engine.store.lock_table;
-            if self.eviction.has_parked_clients && lock_table.conflicts_with(KeyspaceAccess::Values)
-            {
-                let mut request = lock_request.unwrap_or_else(|| lock_table.request());
-                // Blocked eviction is polled, so there is nothing to wake.
-                request.wait(LockTarget::Keyspace(KeyspaceAccess::Values), Arc::new(|| ()));
-                self.eviction.lock_request = Some(request);
-            }
-        }
-        server.memory.over_limit_timer.update(stop.is_some(), self.now_ms);
+            server.memory_above(max) <= freed + slack
+        };
+        MemoryPressure::new(relief, has_slack && !compaction.delays_writes())
     }
 
     pub(in crate::dispatch) fn ignores_maxmemory(&self) -> bool {
@@ -359,24 +397,13 @@ impl Executor {
         .then_some(policy)
     }
 
-    /// Compacts and evicts until the memory in use is within `max`.
-    fn evict_some(&mut self, max: u64) -> Result<(), EvictionStop> {
-        if !self.store().is_tiered() && self.check_memory_limit(max)?.is_some() {
-            // Writes pay for the hot values that reads have expanded.
-            if self.eviction_policy().is_some() {
-                self.store().compaction.count_read_growth(READ_GROWTH_BYTES_PER_CYCLE);
-                self.publish_memory();
-            }
-            self.compact_before_evicting(max)?;
-        }
+    fn evict_some(&mut self, mut limit: MemoryLimit) -> Relief {
         let Some(policy) = self.eviction_policy() else {
-            return self
-                .check_memory_limit(max)?
-                .map_or(Ok(()), |_| Err(EvictionStop::NothingEligible));
+            return self.check_memory_limit(limit)?.map_or(Ok(()), |_| Err(Shortfall::Exhausted));
         };
-        let max = max + self.tiered_buffer_bytes();
+        limit.bytes += self.tiered_buffer_bytes();
         self.with_sampler(policy, |executor, sampler, start| {
-            executor.evict_with(sampler, max, start)
+            executor.evict_with(sampler, limit, start)
         })
     }
 
@@ -384,8 +411,8 @@ impl Executor {
     pub(in crate::dispatch) fn with_sampler(
         &mut self,
         policy: MaxmemoryPolicy,
-        cycle: impl FnOnce(&mut Self, &mut Sampler, u64) -> Result<(), EvictionStop>,
-    ) -> Result<(), EvictionStop> {
+        cycle: impl FnOnce(&mut Self, &mut Sampler, u64) -> Relief,
+    ) -> Relief {
         let worker_count = self.server.worker_count();
         let is_shared = worker_count >= SHARING_WORKERS_MIN;
         let sampler =
@@ -409,32 +436,29 @@ impl Executor {
         result
     }
 
-    fn evict_with(
-        &mut self,
-        sampler: &mut Sampler,
-        max: u64,
-        start: u64,
-    ) -> Result<(), EvictionStop> {
+    fn evict_with(&mut self, sampler: &mut Sampler, limit: MemoryLimit, start: u64) -> Relief {
         let budget_us = budget_us(self.server.config.maxmemory_eviction_tenacity.get());
         let (mut attempts, mut empty_attempts) = (0, 0);
-        while let Some(free_sequence) = self.check_memory_limit(max)? {
+        while let Some(free_sequence) = self.check_memory_limit(limit)? {
             if self.waits_for_device() {
-                return Err(EvictionStop::Blocked);
+                return Err(Shortfall::Waiting);
             }
             attempts += 1;
             if attempts % ATTEMPTS_PER_CLOCK_CHECK == 0
                 && self.micros(self.ticks().wrapping_sub(start)) > budget_us
             {
-                return Err(EvictionStop::TimedOut);
+                return Err(Shortfall::OutOfTime);
             }
             self.refresh_census(sampler)?;
-            if self.evict_immovable(sampler, max, free_sequence)? {
+            if self.store().is_tiered()
+                && self.evict_immovable(sampler, limit.bytes, free_sequence)?
+            {
                 continue;
             }
             let has_evicted = self.evict_sampled(sampler, free_sequence)?;
             empty_attempts = if has_evicted { 0 } else { empty_attempts + 1 };
             if empty_attempts == EMPTY_ATTEMPTS_MAX {
-                return Err(EvictionStop::Blocked);
+                return Err(Shortfall::Waiting);
             }
         }
         Ok(())
@@ -445,7 +469,7 @@ impl Executor {
         &mut self,
         sampler: &mut Sampler,
         free_sequence: FreeSequence,
-    ) -> Result<bool, EvictionStop> {
+    ) -> Result<bool, Shortfall> {
         self.fill_pool(sampler)?;
         while let Some(candidate) = sampler.pool.pop() {
             if self.evict(sampler, candidate, free_sequence)? {
@@ -456,17 +480,17 @@ impl Executor {
     }
 
     /// Returns the current point in the sequence of frees if the limit is exceeded and eviction may
-    /// proceed, or `None` if memory is within the limit. Fails with `Blocked` while memory is being
+    /// proceed, or `None` if memory is within the limit. Fails with `Waiting` while memory is being
     /// freed.
-    fn check_memory_limit(&self, max: u64) -> Result<Option<FreeSequence>, EvictionStop> {
+    fn check_memory_limit(&self, limit: MemoryLimit) -> Result<Option<FreeSequence>, Shortfall> {
         let (server, accounting) = (&self.server, &self.server.memory.accounting);
         let free_sequence = accounting.frees.sequence();
-        if server.memory_above(max) == 0 {
+        if self.excess_after_compaction(limit) == 0 {
             return Ok(None);
         }
         for _ in 0..CORRECTIONS_MAX {
             accounting.correct_if_older(CORRECTION_AGE_MS);
-            if server.memory_above(max) == 0 {
+            if self.excess_after_compaction(limit) == 0 {
                 return Ok(None);
             }
             if !accounting.has_uncorrected_release() {
@@ -477,13 +501,13 @@ impl Executor {
         let drops_slots =
             server.engine.store.pending_deletion.has_any() && !server.replication.is_replica();
         if drops_slots || accounting.frees.any_since(free_sequence) {
-            return Err(EvictionStop::Blocked);
+            return Err(Shortfall::Waiting);
         }
         // A `NOEVICT` import gives up its keys first.
         if server.engine.store.importing.has_any()
             && server.slot_migrations.record_memory_shortage()
         {
-            return Err(EvictionStop::Blocked);
+            return Err(Shortfall::Waiting);
         }
         Ok(Some(free_sequence))
     }
@@ -492,17 +516,20 @@ impl Executor {
     /// unless memory is being freed.
     pub fn has_room_for_import(&mut self, max: u64) -> bool {
         self.publish_memory();
-        self.demote_for_import().unwrap_or_else(|| matches!(self.check_memory_limit(max), Ok(None)))
+        self.demote_for_import().unwrap_or_else(|| {
+            let limit = MemoryLimit::new(max, true);
+            self.compact_if_needed(limit, true);
+            matches!(self.check_memory_limit(limit), Ok(None)) && self.server.memory_above(max) == 0
+        })
     }
 
     /// Takes a new census if the last one is stale. Fails if there are no keys to sample.
-    pub(in crate::dispatch) fn refresh_census(
-        &mut self,
-        sampler: &mut Sampler,
-    ) -> Result<(), EvictionStop> {
-        let server = self.server.clone();
-        if sampler.census_attempts == 0 || sampler.census_ms != self.now_ms {
-            let volatile = sampler.policy.is_volatile();
+    pub(in crate::dispatch) fn refresh_census(&mut self, sampler: &mut Sampler) -> Relief {
+        let volatile = sampler.policy.is_volatile();
+        sampler.census.refresh_locked(self.store(), volatile);
+        let age_ms_max = if sampler.census.total() == 0 { 1 } else { CENSUS_MS };
+        if sampler.census_attempts == 0 || sampler.census_ms.abs_diff(self.now_ms) >= age_ms_max {
+            let server = self.server.clone();
             sampler.census.refresh(&server.engine.store, volatile, |shard| {
                 // Keys of importing slots are not evictable. If the shard is busy, they cannot be
                 // counted and are assumed to be evictable.
@@ -516,10 +543,10 @@ impl Executor {
             sampler.census_ms = self.now_ms;
         }
         if !sampler.may_skip(0) {
-            return Err(EvictionStop::Blocked);
+            return Err(Shortfall::Waiting);
         }
         if sampler.census.total() == 0 {
-            return Err(EvictionStop::NothingEligible);
+            return Err(Shortfall::Exhausted);
         }
         sampler.census_attempts -= 1;
         Ok(())
@@ -527,12 +554,19 @@ impl Executor {
 
     /// Adds `maxmemory-samples` keys to the eviction pool. Independent draws can repeat a key, so
     /// if there are no more keys than samples, this draws until it has seen them all.
-    fn fill_pool(&mut self, sampler: &mut Sampler) -> Result<(), EvictionStop> {
+    fn fill_pool(&mut self, sampler: &mut Sampler) -> Relief {
         let samples = self.server.config.maxmemory_samples.get() as u64;
         let samples = if sampler.policy.is_random() { 1 } else { samples };
         let keys = sampler.census.total();
-        if keys > samples {
-            return self.sample_keys(sampler, samples as usize);
+        if sampler.sampled_evictions > 0 && sampler.pool.has_at_least(1) {
+            sampler.sampled_evictions -= 1;
+            return Ok(());
+        } else if keys > samples {
+            let most = sampler.census.samples_per_shard().min(BATCH_EVICTIONS_MAX);
+            let evictions = (BATCH_SAMPLES_MAX / samples as usize).clamp(1, most);
+            self.sample_keys(sampler, evictions * samples as usize)?;
+            sampler.sampled_evictions = evictions - 1;
+            return Ok(());
         }
         sampler.pool.clear();
         for _ in 0..SAMPLE_ROUNDS_MAX {
@@ -544,26 +578,30 @@ impl Executor {
         Ok(())
     }
 
-    /// Samples `count` keys independently and offers them to the eviction pool.
-    fn sample_keys(&mut self, sampler: &mut Sampler, count: usize) -> Result<(), EvictionStop> {
-        let server = self.server.clone();
-        let policy = sampler.policy;
-        let mut rng = rand::rng();
-        let mut shards = SmallVec::<[usize; 8]>::new();
+    /// Samples `count` keys and offers them to the eviction pool.
+    fn sample_keys(&mut self, sampler: &mut Sampler, count: usize) -> Relief {
+        let (policy, per_shard) = (sampler.policy, sampler.census.samples_per_shard());
+        let mut shards = SmallVec::<[usize; BATCH_SAMPLES_MAX]>::new();
         while shards.len() < count {
             let retry_shard = sampler.retry_shard.take();
-            let shard = retry_shard.unwrap_or_else(|| sampler.census.sample_shard(&mut rng));
-            if server.engine.store.shards.spin_lock(&mut self.held, shard) {
-                shards.push(shard);
+            let shard =
+                retry_shard.unwrap_or_else(|| sampler.census.sample_shard(&mut sampler.rng));
+            if self.server.engine.store.shards.spin_lock(&mut self.held, shard) {
+                shards.resize(count.min(shards.len() + per_shard), shard);
             } else if retry_shard.is_some() && sampler.census.in_shard(shard) > 0
                 || !sampler.skip(shard)
             {
                 sampler.retry_shard = Some(shard);
                 self.release();
-                return Err(EvictionStop::Blocked);
+                return Err(Shortfall::Waiting);
             }
         }
-        if !self.keyspace(0).sample_for_eviction(&shards, policy, &mut sampler.pool) {
+        if !self.keyspace(0).sample_for_eviction(
+            &shards,
+            policy,
+            &mut sampler.pool,
+            &mut sampler.rng,
+        ) {
             sampler.census_attempts = 0;
         }
         self.release();
@@ -576,15 +614,14 @@ impl Executor {
         sampler: &mut Sampler,
         candidate: EvictionCandidate,
         free_sequence: FreeSequence,
-    ) -> Result<bool, EvictionStop> {
-        let server = self.server.clone();
-        let shard = server.engine.store.shards.of_slot(candidate.slot);
-        if !server.engine.store.shards.spin_lock(&mut self.held, shard) {
+    ) -> Result<bool, Shortfall> {
+        let shard = self.store().shards.of_slot(candidate.slot);
+        if !self.server.engine.store.shards.spin_lock(&mut self.held, shard) {
             if sampler.skip(shard) {
                 return Ok(false);
             }
             sampler.pool.add(candidate);
-            return Err(EvictionStop::Blocked);
+            return Err(Shortfall::Waiting);
         }
         let ks = self.keyspace(0);
         let is_useful = !sampler.needs_records || ks.has_records(candidate);
@@ -596,16 +633,19 @@ impl Executor {
         };
         // Evicting one large value may be enough, so only one worker at a time may do so.
         let is_large = bytes >= LARGE_BYTES;
-        let freeing =
-            is_large.then(|| server.memory.accounting.frees.try_start_exclusive(free_sequence));
+        let frees = is_large.then(|| self.server.memory.accounting.frees.clone());
+        let freeing = frees.as_ref().map(|frees| frees.try_start_exclusive(free_sequence));
         if matches!(freeing, Some(None)) {
             self.release();
             sampler.pool.add(candidate);
-            return Err(EvictionStop::Blocked);
+            return Err(Shortfall::Waiting);
         }
         let entry = self.keyspace(0).evict(candidate);
         self.commit();
         if let Some(entry) = entry {
+            self.record_overflow();
+            let growth = (entry.size() + bytes) / READ_GROWTH_DIVISOR;
+            self.store().compaction.count_read_growth(growth as u64);
             self.record_evicted_records(&entry, bytes);
             self.free_evicted(entry, is_large);
         }
@@ -620,9 +660,9 @@ impl Executor {
         if is_large && self.server.config.lazyfree_lazy_eviction.get() {
             return self.server.memory.lazy_free.free(entry, 1, true);
         }
-        let start = self.ticks();
+        let start = entry.obj().map(|_| self.ticks());
         drop(entry);
-        self.record_latency("eviction-del", start);
+        start.inspect(|start| self.record_latency("eviction-del", *start));
     }
 
     /// Reports an event that started at the tick `start` to the latency monitor.

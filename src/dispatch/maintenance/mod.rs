@@ -4,4 +4,6 @@ pub(super) mod compaction;
 pub(super) mod cron;
 pub(super) mod defrag;
 pub(super) mod memory;
+pub(super) mod pressure;
+pub(super) mod scans;
 pub(super) mod watch;

@@ -126,13 +126,16 @@ impl Executor {
 
     /// Returns `true` if a task that loads or replays data must wait for demotion.
     pub(in crate::dispatch) fn must_wait_for_demotion(&mut self) -> bool {
-        self.server.tiering.is_some() && {
-            // Such tasks free buffers of other threads, which hides their growth until a
-            // correction.
-            self.server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
-            self.evict_if_needed();
-            self.eviction.waits_for_demotion()
+        // Such tasks free buffers of other threads, which hides their growth until a correction.
+        self.server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
+        match self.server.config.maxmemory.get() {
+            0 => self.evict_if_needed(),
+            max if self.demote_instead_of_evicting(max) => {
+                return self.eviction.pressure.delays_writes();
+            }
+            max => self.compact_and_evict(max),
         }
+        false
     }
 
     /// Advances the scan for the old chunks of time series.

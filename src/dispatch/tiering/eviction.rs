@@ -8,8 +8,8 @@ use tsubame_types::snapshot::IncrementalSnapshot;
 
 use super::demotion::DemotionOutlook;
 use crate::dispatch::executor::Executor;
-use crate::dispatch::maintenance::memory::{EvictionStop, SLACK_DIVISOR, Sampler, budget_us};
-use crate::server::Server;
+use crate::dispatch::maintenance::memory::{SLACK_DIVISOR, Sampler, budget_us};
+use crate::dispatch::maintenance::pressure::{MemoryPressure, Relief, Shortfall};
 use crate::server::tiering::{DeviceStatus, Tiering};
 
 /// Eviction for the fill level gives up after this many attempts that find only resident values.
@@ -26,31 +26,32 @@ const DISPLACED_DIVISOR: u64 = 256;
 const IN_USE_DIVISOR: u64 = 32;
 
 impl Executor {
-    /// Returns `true` if demotion keeps the memory within `max`, and has set the eviction state.
+    /// Returns `true` if demotion keeps the memory within `max`, and has set the pressure.
     #[inline]
-    pub(in crate::dispatch) fn demote_instead_of_evicting(
-        &mut self,
-        server: &Server,
-        max: u64,
-    ) -> bool {
+    pub(in crate::dispatch) fn demote_instead_of_evicting(&mut self, max: u64) -> bool {
         // Demotion changes no data, so it also runs on a replica, during a pause and while loading.
-        if let Some(tiering) = &server.tiering
+        if let Some(server) = self.store().is_tiered().then(|| self.server.clone())
+            && let Some(tiering) = &server.tiering
             && self.is_in_batch()
             && !self.is_nested()
             && let DemotionOutlook::Sufficient { used_bytes, limit_bytes, has_more } =
                 self.demote_if_needed(tiering, max)
         {
             self.eviction.reset();
-            (self.eviction.is_demoting, self.eviction.is_behind) = (true, has_more);
-            self.eviction.is_blocked = used_bytes > limit_bytes;
-            self.eviction.is_stalled = used_bytes > limit_bytes + max / SLACK_DIVISOR;
+            let mut relief = match has_more {
+                true => Err(Shortfall::OutOfTime),
+                false if used_bytes > limit_bytes => Err(Shortfall::Waiting),
+                false => Ok(()),
+            };
             if tiering.exceeds_fill_level() {
                 match self.evict_for_fill_level(tiering) {
-                    Err(EvictionStop::TimedOut) => self.eviction.is_behind = true,
-                    Err(EvictionStop::NothingEligible) => tiering.discard_fill_level(),
-                    Ok(()) | Err(EvictionStop::Blocked) => {}
+                    Err(Shortfall::OutOfTime) => relief = Err(Shortfall::OutOfTime),
+                    Err(Shortfall::Exhausted) => tiering.discard_fill_level(),
+                    Ok(()) | Err(Shortfall::Waiting) => {}
                 }
             }
+            let has_slack = used_bytes <= limit_bytes + max / SLACK_DIVISOR;
+            self.eviction.pressure = MemoryPressure::new(relief, has_slack);
             server.memory.over_limit_timer.update(used_bytes > max, self.now_ms);
             return true;
         }
@@ -103,7 +104,7 @@ impl Executor {
     /// Evicts keys that take space on the device, until it is at its fill level. If that is not
     /// possible, the device fills up further.
     #[cold]
-    fn evict_for_fill_level(&mut self, tiering: &Tiering) -> Result<(), EvictionStop> {
+    fn evict_for_fill_level(&mut self, tiering: &Tiering) -> Relief {
         let server = self.server.clone();
         let (store, frees) = (&server.engine.store, &server.memory.accounting.frees);
         let free_sequence = frees.sequence();
@@ -114,25 +115,22 @@ impl Executor {
             || store.pending_deletion.has_any()
             || store.importing.has_any();
         let policy = self.eviction_policy().filter(|_| !is_forbidden);
-        self.with_sampler(
-            policy.ok_or(EvictionStop::NothingEligible)?,
-            |executor, sampler, start| {
-                let budget_us = budget_us(server.config.maxmemory_eviction_tenacity.get());
-                let mut empty_attempts = 0;
-                sampler.needs_records = true;
-                while tiering.exceeds_fill_level() {
-                    executor.refresh_census(sampler)?;
-                    let has_evicted = executor.evict_sampled(sampler, free_sequence)?;
-                    empty_attempts = if has_evicted { 0 } else { empty_attempts + 1 };
-                    if empty_attempts == RESIDENT_ATTEMPTS_MAX {
-                        return Err(EvictionStop::NothingEligible);
-                    } else if executor.micros(executor.ticks().wrapping_sub(start)) > budget_us {
-                        return Err(EvictionStop::TimedOut);
-                    }
+        self.with_sampler(policy.ok_or(Shortfall::Exhausted)?, |executor, sampler, start| {
+            let budget_us = budget_us(server.config.maxmemory_eviction_tenacity.get());
+            let mut empty_attempts = 0;
+            sampler.needs_records = true;
+            while tiering.exceeds_fill_level() {
+                executor.refresh_census(sampler)?;
+                let has_evicted = executor.evict_sampled(sampler, free_sequence)?;
+                empty_attempts = if has_evicted { 0 } else { empty_attempts + 1 };
+                if empty_attempts == RESIDENT_ATTEMPTS_MAX {
+                    return Err(Shortfall::Exhausted);
+                } else if executor.micros(executor.ticks().wrapping_sub(start)) > budget_us {
+                    return Err(Shortfall::OutOfTime);
                 }
-                Ok(())
-            },
-        )
+            }
+            Ok(())
+        })
     }
 
     /// Evicts a value that cannot move to tiered storage, if that loses less data than to free
@@ -142,7 +140,7 @@ impl Executor {
         sampler: &mut Sampler,
         max: u64,
         free_sequence: FreeSequence,
-    ) -> Result<bool, EvictionStop> {
+    ) -> Result<bool, Shortfall> {
         let server = self.server.clone();
         let Some(tiering) = server.tiering.as_ref().filter(|it| it.status() == DeviceStatus::Ok)
         else {

@@ -525,7 +525,8 @@ impl Import {
             {
                 return Ok(Err(ImportError::OutOfMemory));
             }
-            if next == first && (executor.eviction.is_stalled() || executor.must_wait_for_memory())
+            if next == first
+                && (executor.must_wait_for_memory() || executor.eviction.pressure.delays_writes())
             {
                 return Err(Stop::Retry);
             }

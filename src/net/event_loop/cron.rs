@@ -61,13 +61,9 @@ impl EventLoop {
             check_save_points(&self.executor.server);
             check_auto_rewrite(&self.executor.server);
             self.check_shutdown();
-            self.executor.expire_replica_keys();
-            self.executor.schedule_defrag();
-            self.executor.demotion_cron();
         }
-        self.executor.active_expire_cycle();
+        self.executor.scans_cron();
         self.executor.tracking_cron();
-        self.executor.compaction_cron();
         self.executor.release_caches_if_trimming();
         self.check_capacity(is_new_second);
         self.evict_if_needed();
@@ -142,7 +138,7 @@ impl EventLoop {
 
     /// Evicts keys if `maxmemory` is exceeded, even when no commands arrive.
     pub(super) fn evict_if_needed(&mut self) {
-        if self.executor.server.config.maxmemory.get() == 0 {
+        if self.executor.store().compaction.memory_limit() == 0 {
             // Resets the state; no shard is accessed.
             self.executor.evict_if_needed();
         } else if self.executor.enter_batch() {

@@ -230,7 +230,7 @@ impl EventLoop {
                 && self.sending.is_empty()
                 && self.handshakes.is_empty()
                 && self.scheduler.is_idle()
-                && !self.executor.eviction.is_behind
+                && !self.executor.eviction.pressure.is_behind()
                 && (self.background_tasks.is_empty() || self.background_tasks.is_stuck);
             let timeout = if !idle
                 || !self.executor.server.workers.mailboxes[self.executor.worker_id]
@@ -344,7 +344,9 @@ impl EventLoop {
             self.executor.stats.cron_ticks.add(self.executor.ticks().wrapping_sub(start));
         }
         self.run_deferred_work();
-        if self.executor.eviction.is_behind || self.executor.eviction.is_blocked {
+        if self.executor.eviction.pressure.is_behind()
+            || self.executor.eviction.pressure.is_blocked()
+        {
             self.evict_if_needed();
         }
         if self.executor.take_resumable() {

@@ -7,7 +7,9 @@ use std::thread::Scope;
 
 use parking_lot::Mutex;
 use tsubame_blocklog::RestoredBlocks;
-use tsubame_storage::keyspace::{Compressor, DuplicateKey, Entry, Key, Keyspace, Occasion, Usage};
+use tsubame_storage::keyspace::{
+    Compressor, DuplicateKey, Entry, Key, Keyspace, Occasion, Urgency, Usage,
+};
 use tsubame_storage::rdb::{Decoded, RdbError, Record};
 use tsubame_types::Limits;
 
@@ -197,10 +199,10 @@ impl Batch {
     fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
         let (server, started) = (executor.server.clone(), executor.ticks());
         let compaction = &server.engine.store.compaction;
-        let mut compressor = must_compress(&server).then(|| compaction.compressor(true));
+        let mut compressor = must_compress(&server).then(|| compaction.compressor(Urgency::High));
         loop {
             if executor.must_wait_for_memory()
-                || compressor.as_ref().is_some_and(Compressor::lacks_dictionary)
+                || compressor.as_ref().is_some_and(Compressor::is_waiting)
             {
                 return TaskProgress::Stopped(Stop::Retry);
             }
@@ -236,7 +238,7 @@ impl Batch {
         let server = executor.server.clone();
         if let Some(compressor) = compressor {
             for (entry, _) in &mut self.entries[old_len..] {
-                server.engine.store.compaction.compress(entry, compressor);
+                server.engine.store.compaction.compact(entry, compressor);
             }
         }
         let shards = &server.engine.store.shards;
@@ -295,9 +297,9 @@ impl Batch {
     }
 }
 
-/// Returns `true` if the data may not fit unless its strings are compressed as they are loaded.
-fn must_compress(server: &Server) -> bool {
-    let max = server.config.maxmemory.get();
+/// Returns `true` if the data may not fit unless it is compressed as it is loaded.
+pub(super) fn must_compress(server: &Server) -> bool {
+    let max = server.engine.store.compaction.memory_limit();
     server.memory.loaded_bytes_max.load(Ordering::Relaxed) > 0
         || max > 0 && !server.engine.store.is_tiered() && server.memory_above(max / 2) > 0
 }

@@ -19,7 +19,7 @@ use tsubame_storage::rdb::{
 };
 use tsubame_types::Limits;
 
-use super::batch::{Batch, DecoderPool, LoadContext};
+use super::batch::{Batch, DecoderPool, LoadContext, must_compress};
 use super::{
     Definitions, LoadError, LoadMode, LoadOptions, LoadStats, LogPosition, RdbInfo, StagedLoad,
     receive, replace_all,
@@ -51,6 +51,12 @@ const KEY_BYTES_MIN: u64 = 3;
 /// The time limit for a library's top-level code. It is generous because the source server has
 /// already accepted the library.
 const LIBRARY_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Values with fewer nodes are decoded in parallel, and left to the urgent sweep.
+const COMPRESSED_NODES_MIN: u64 = 1024;
+
+/// How often the memory accounting is corrected while a long value is decoded.
+const CORRECTION_AGE_MS: u64 = 5;
 
 /// Splits the stream into batches of records and dispatches them to the workers.
 pub(super) struct Loader<'a> {
@@ -149,7 +155,7 @@ impl<'a> Loader<'a> {
                 self.skip_module_aux("key metadata".to_owned(), false)?;
             }
             match item {
-                Item::Key(record) if parser.is_split(&record) && record.has_nodes() => {
+                Item::Key(record) if parser.is_split(&record) && self.decodes_by_nodes(&record) => {
                     self.add_split(&record, parser)?;
                 }
                 Item::Key(record) => {
@@ -196,6 +202,7 @@ impl<'a> Loader<'a> {
                             .memory
                             .loaded_bytes_max
                             .store(used + used / 4, Ordering::Relaxed);
+                        parser.split_values_with_nodes();
                     }
                     if name == OPEN_SLOTS_AUX_FIELD.as_bytes() {
                         self.open_slots = decode_open_slots(&String::from_utf8_lossy(&value));
@@ -290,8 +297,15 @@ impl<'a> Loader<'a> {
         if is_full { self.dispatch_batch() } else { Ok(()) }
     }
 
+    fn decodes_by_nodes(&self, record: &Record) -> bool {
+        match self.server.engine.store.is_tiered() {
+            true => record.has_nodes(),
+            false => record.has_nodes_at_least(COMPRESSED_NODES_MIN),
+        }
+    }
+
     /// Adds a long value with nodes. It is decoded on this thread as it arrives, so that its nodes
-    /// can move to tiered storage.
+    /// can be compressed, or move to tiered storage.
     fn add_split<R: Read>(
         &mut self,
         record: &Record,
@@ -306,6 +320,15 @@ impl<'a> Loader<'a> {
             Some(decoded_bytes_max) => bytes <= decoded_bytes_max,
             None => {
                 demoter.on_node(nodes, bytes);
+                if let Some(nodes) = nodes.as_compressible()
+                    && server.engine.store.compresses_nodes()
+                {
+                    // The memory of this thread counts only after a correction.
+                    server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
+                    if must_compress(server) {
+                        nodes.compress_all();
+                    }
+                }
                 !server.is_stopping()
             }
         });

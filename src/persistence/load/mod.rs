@@ -310,6 +310,8 @@ fn new_parser<R: Read>(server: &Server, source: R) -> Parser<R> {
     }
     if server.engine.store.is_tiered() {
         parser = parser.splitting_long_values();
+    } else if server.engine.store.compaction.memory_limit() > 0 {
+        parser.split_values_with_nodes();
     }
     parser
 }

@@ -332,7 +332,7 @@ impl SnapshotWriter<'_> {
             encoder.aux(&mut header, name, value);
         }
         let used = self.server.memory.accounting.counted();
-        if self.server.engine.store.compaction.dictionaries.stats().saved_bytes > used / 8 {
+        if self.server.engine.store.compaction.saved_bytes() > used / 8 {
             encoder.aux(&mut header, super::COMPRESSED_AUX_FIELD, used.to_string());
         }
         for statement in &self.point.search_statements {

@@ -2,7 +2,7 @@
 
 use crate::support::commands::{assert_replies, call, info};
 use crate::support::lock_holder::{self, Holder};
-use crate::support::{COMPACT_ALL, Client, Reply, Server, encode, wait_until};
+use crate::support::{COMPACT_ALL, Client, Reply, Server, UNCOMPRESSED, encode, wait_until};
 
 const OPTIONS: &[&str] = &["--threads", "2", "--enable-debug-command", "yes"];
 /// About 2 MB of records, which is enough for a dictionary.
@@ -171,6 +171,45 @@ fn full_cache_compresses_before_it_evicts_and_its_files_still_fit() {
         assert!(number(client, "compressed_strings") > 10_000, "loading compresses");
         assert_records(client, 14_000);
     }
+}
+
+#[test]
+fn fields_of_a_compact_hash_expire() {
+    let server = start(COMPACT_ALL);
+    let client = &mut server.client();
+    assert_replies(
+        client,
+        &[
+            ("HSET h kept 1 brief 2 later 3", ":3"),
+            ("HEXPIREAT h 9000000000 FIELDS 1 later", "[:1]"),
+            ("HPEXPIRE h 50 FIELDS 1 brief", "[:1]"),
+            ("RENAME h moved", "+OK"),
+        ],
+    );
+    wait_until("the field is deleted", || number(client, "expired_subkeys") == 1);
+    assert_replies(
+        client,
+        &[
+            ("HMGET moved kept brief later", r#"["1", $-1, "3"]"#),
+            ("HEXPIRETIME moved FIELDS 2 kept later", "[:-1, :9000000000]"),
+        ],
+    );
+}
+
+#[test]
+fn nodes_are_compressed_only_while_the_setting_is_on() {
+    let server = start(&[COMPACT_ALL, UNCOMPRESSED].concat());
+    let client = &mut server.client();
+    for_each(client, 500, |n| vec!["RPUSH".into(), "queue".into(), record(n)]);
+    for_each(client, 500, |n| ["XADD", "events", "*", "data", &record(n)].map(Into::into).into());
+    wait_until("the sweep has passed", || number(client, "compression_pending_bytes") == 0);
+    assert_eq!(number(client, "compressed_nodes"), 0);
+    let digest = call(client, "DEBUG DIGEST");
+    assert_replies(client, &[("CONFIG SET string-compression yes", "+OK")]);
+    wait_until("both are compressed", || number(client, "compression_saved_bytes") > 270_000);
+    assert_eq!(call(client, "DEBUG DIGEST"), digest);
+    assert_replies(client, &[("DEL queue events", ":2")]);
+    wait_until("the nodes are freed", || number(client, "compressed_nodes") == 0);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //! * marks the running command for propagation, verbatim unless the handler rewrites it;
 //! * queues the keyspace event if `notify-keyspace-events` enables its class;
 //! * updates the secondary indexes (`indexes.rs`), and notes the key for search (`documents.rs`);
+//! * counts what compaction could free (`compact/pending.rs`);
 //! * fails the transactions that `WATCH` the key;
 //! * invalidates client-side caches;
 //! * signals clients that are blocked on the key.
@@ -88,7 +89,7 @@ impl Keyspace<'_> {
         self.record_modification(key);
         self.notify(class, event, key);
         self.signal_modified(key);
-        self.compact_if_created(key, count);
+        self.finish_write(key, count);
     }
 
     /// Like [`Keyspace::changed`], but does not signal blocked clients. For a key that lost
@@ -104,7 +105,7 @@ impl Keyspace<'_> {
         self.record_modification(key);
         self.notify(class, event, key);
         self.invalidate_key(key);
-        self.compact_if_created(key, count);
+        self.finish_write(key, count);
     }
 
     /// Reports changes to the consumer group state of a stream. They do not affect `WATCH`.
@@ -136,7 +137,7 @@ impl Keyspace<'_> {
         if count > 0 {
             self.add_dirty(count as u64);
             self.signal_modified(key);
-            self.compact_if_created(key, count);
+            self.finish_write(key, count);
         }
     }
 

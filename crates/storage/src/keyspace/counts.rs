@@ -1,7 +1,7 @@
 //! Key counts by shard and by table, which let eviction choose every key with equal probability.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use super::db::TableId;
 
@@ -15,16 +15,24 @@ type Count = [u64; 2];
 /// Key counts of all databases in one shard. Only the latch holder writes them.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub(super) struct ShardCount([AtomicU64; 2]);
+pub(super) struct ShardCount {
+    keys: [AtomicU64; 2],
+    /// The pending bytes of the whole store, for the databases that are created in this shard.
+    pub(super) pending_total: Arc<AtomicI64>,
+}
 
 impl ShardCount {
+    pub(super) fn new(pending_total: Arc<AtomicI64>) -> Arc<Self> {
+        Arc::new(Self { keys: Default::default(), pending_total })
+    }
+
     pub(super) fn get(&self, volatile: bool) -> u64 {
-        self.0[usize::from(volatile)].load(Ordering::Relaxed)
+        self.keys[usize::from(volatile)].load(Ordering::Relaxed)
     }
 
     #[inline]
     fn add(&self, delta: [i64; 2]) {
-        for (count, delta) in self.0.iter().zip(delta) {
+        for (count, delta) in self.keys.iter().zip(delta) {
             count
                 .store(count.load(Ordering::Relaxed).wrapping_add_signed(delta), Ordering::Relaxed);
         }

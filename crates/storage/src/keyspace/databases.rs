@@ -44,7 +44,7 @@ impl Databases {
 
     /// Creates an empty set with the same layout and a separate total.
     pub(super) fn new_staging(&self) -> Self {
-        Self::new(self.layout, Arc::default())
+        Self::new(self.layout, ShardCount::new(self.count.pending_total.clone()))
     }
 
     #[inline]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 use tsubame_types::table::{Pointer, Ref, RefMut, Table, prefetch_line};
 
+use super::compact::{Lap, PendingBytes};
 use super::counts::{KeyCounts, ShardCount};
 use super::entry::Entry;
 use super::indexes::DbIndexes;
@@ -66,6 +67,9 @@ pub struct Db {
     /// Counts of all keys and of keys with an expiry time, by table and for the whole shard. Used
     /// by eviction.
     pub(super) counts: KeyCounts,
+    pub(super) pending: PendingBytes,
+    /// The progress of the sweeps of compaction.
+    pub(super) lap: Lap,
     pub(super) indexes: DbIndexes,
     /// The value of the snapshot bit in entries that the latest snapshot has copied or that were
     /// created after it started.
@@ -90,6 +94,8 @@ impl Db {
             tables: Box::default(),
             keys: 0,
             expiry_stats: ExpiryStats::default(),
+            pending: PendingBytes::new(shard.pending_total.clone()),
+            lap: Lap::default(),
             counts: KeyCounts::new(shard),
             indexes: DbIndexes::default(),
             copied_mark: CopiedMark::default(),
@@ -187,14 +193,23 @@ impl Db {
     #[inline]
     pub fn find_mut(&mut self, key: &Key<'_>) -> Option<RefMut<'_, Entry>> {
         self.before_write(key);
-        self.table_for_slot_mut(key.slot)?.find_mut(key.hash, key.bytes)
+        self.find_to_move(key)
     }
 
     /// Like [`Db::find_mut`], for a change that is not a write: it moves the value to or from the
-    /// SSD tier.
+    /// SSD tier, or changes its form.
     #[inline]
     pub(super) fn find_to_move(&mut self, key: &Key<'_>) -> Option<RefMut<'_, Entry>> {
-        self.table_for_slot_mut(key.slot)?.find_mut(key.hash, key.bytes)
+        let is_open = self.pending.is_open(key);
+        if !is_open {
+            self.close_entry(None);
+        }
+        let id = self.table_id(key.slot);
+        let entry = self.tables.get_mut(id)?.find_mut(key.hash, key.bytes)?;
+        if !is_open {
+            self.pending.open(key.id(), &entry);
+        }
+        Some(entry)
     }
 
     /// Copies an entry to the snapshot in progress, if any, before the entry changes.
@@ -224,6 +239,7 @@ impl Db {
         entry.set_snapshot_bit(self.copied_mark.for_table(self.table_id(key.slot)));
         self.allocate();
         self.keys += 1;
+        self.pending.replace(0, entry.pending_bytes());
         let expiry = entry.expires_at_ms();
         self.expiry_stats.add(expiry);
         self.counts.add(self.table_id(key.slot), 1, expiry.is_some().into());
@@ -255,7 +271,9 @@ impl Db {
 
     pub fn remove(&mut self, key: &Key<'_>) -> Option<Entry> {
         self.before_write(key);
+        self.close_entry(Some(key));
         let entry = self.table_for_slot_mut(key.slot)?.remove(key.hash, key.bytes)?;
+        self.pending.replace(entry.pending_bytes(), 0);
         if !self.listings.is_empty() {
             self.listings_on_remove(self.table_id(key.slot), key.hash, &entry);
         }
@@ -302,6 +320,8 @@ impl Db {
     /// snapshot of them.
     pub fn take(&mut self) -> RemovedTables {
         self.keys = 0;
+        self.pending.clear();
+        self.lap = Lap::default();
         self.counts.reset(0);
         self.expiry_stats = ExpiryStats::default();
         self.indexes = DbIndexes::default();
@@ -311,6 +331,7 @@ impl Db {
 
     /// Removes and returns the table of one slot, to be freed elsewhere.
     pub fn take_slot(&mut self, slot: u16) -> Option<RemovedTables> {
+        self.close_entry(None);
         let table = std::mem::take(self.table_for_slot_mut(slot)?);
         self.listings.clear();
         let id = self.table_id(slot);
@@ -338,6 +359,7 @@ impl Db {
         budget: usize,
         mut on_removed: impl FnMut(Entry),
     ) -> u64 {
+        self.close_entry(None);
         let Some(table) = self.tables.get_mut(id) else { return 0 };
         let (mut removed_count, snapshot, listings) = (0, &mut self.snapshot, &mut self.listings);
         let next = table.sweep_expired(now_ms, budget, cursor, |mut entry| {
@@ -346,6 +368,7 @@ impl Db {
             }
             listings.iter_mut().for_each(|listing| listing.on_remove(id, entry.hash(), &entry));
             removed_count += 1;
+            self.pending.replace(entry.pending_bytes(), 0);
             self.expiry_stats.remove(entry.expires_at_ms());
             self.indexes.on_remove(&entry);
             on_removed(entry);

@@ -237,9 +237,9 @@ impl ShardData {
 /// value must stay in memory.
 pub(super) fn demotable_bytes(entry: &Entry, tier: &Tier) -> Option<usize> {
     let heap_bytes = match entry.obj() {
-        None => 0,
         // Active expiry needs the fields.
-        Some(Obj::Hash(hash)) if hash.volatile_len() > 0 => return None,
+        _ if entry.min_field_expiry_ms().is_some() => return None,
+        None => 0,
         Some(obj) if obj.has_undo_log() || obj.snapshot_sink().is_some() => return None,
         Some(obj) if obj.has_stored_nodes() => return None,
         Some(Obj::Raw(text)) if text.len() > tier.value_bytes_max() => return None,

@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use rand::Rng;
+use rand::rngs::SmallRng;
 use smallvec::SmallVec;
 use tsubame_config::{Config, MaxmemoryPolicy};
 use tsubame_types::table::{Ref, prefetch_line};
@@ -27,6 +28,9 @@ const DENSE_RATIO: u64 = 32;
 /// Elements of a collection that are measured to estimate its size.
 const SIZE_SAMPLES: usize = 5;
 
+/// The keys are *evenly spread* if no shard has more than this multiple of the average.
+const SKEW_FACTOR_MAX: u64 = 4;
+
 /// A recent count of the evictable keys in each shard.
 #[derive(Debug, Default)]
 pub struct EvictableCounts {
@@ -34,6 +38,8 @@ pub struct EvictableCounts {
     sums: Vec<u64>,
     /// Eligible keys that are locked by a long-running command or by `MIGRATE`.
     locked: u64,
+    /// The keys of the largest shard.
+    largest: u64,
 }
 
 impl EvictableCounts {
@@ -47,11 +53,19 @@ impl EvictableCounts {
     ) {
         let (mut sum, is_importing) = (0, store.importing.has_any());
         self.sums.clear();
+        self.largest = 0;
         self.sums.extend(store.counts.iter().enumerate().map(|(shard, count)| {
             let hidden = if is_importing { importing(shard) } else { 0 };
-            sum += count.get(volatile).saturating_sub(hidden);
+            let keys = count.get(volatile).saturating_sub(hidden);
+            self.largest = self.largest.max(keys);
+            sum += keys;
             sum
         }));
+    }
+
+    /// Recounts only the locked keys.
+    #[inline]
+    pub fn refresh_locked(&mut self, store: &Store, volatile: bool) {
         let LockedCounts { keys, volatile: volatile_keys } = &store.locked_counts;
         self.locked = if volatile { volatile_keys } else { keys }.load(Ordering::Relaxed) as u64;
     }
@@ -66,6 +80,13 @@ impl EvictableCounts {
 
     pub fn in_shard(&self, shard: usize) -> u64 {
         self.sums[shard] - shard.checked_sub(1).map_or(0, |before| self.sums[before])
+    }
+
+    /// Returns how many samples may come from one shard, which is the same for all shards. Keys
+    /// that are evenly spread make each shard typical. Those with a common hash tag may not be.
+    pub fn samples_per_shard(&self) -> usize {
+        let average = self.total() / self.sums.len() as u64;
+        if self.largest > SKEW_FACTOR_MAX * average { 1 } else { (average / 2).max(1) as usize }
     }
 
     /// Picks a shard with a probability proportional to its key count. The total must not be zero.
@@ -173,13 +194,14 @@ impl EvictionOrder {
 }
 
 impl Keyspace<'_> {
-    /// Samples one key from each of the latched `shards` and offers it to the pool. Returns `false`
-    /// if one of the shards has no eligible key.
+    /// Samples one key for each item of the latched `shards` and offers it to the pool. Returns
+    /// `false` if one of the shards has no eligible key.
     pub fn sample_for_eviction(
         &mut self,
         shards: &[usize],
         policy: MaxmemoryPolicy,
         pool: &mut EvictionPool,
+        rng: &mut SmallRng,
     ) -> bool {
         let (access, volatile) = (self.access_clock(), policy.is_volatile());
         let mut offer = |db: u16, entry: &Entry| {
@@ -189,10 +211,10 @@ impl Keyspace<'_> {
                 pool.add(EvictionCandidate { score, db, slot, hash });
             }
         };
-        let (mut rng, mut all_sampled) = (rand::rng(), true);
-        let mut dense = SmallVec::<[(usize, u16, TableId); 8]>::new();
+        let mut all_sampled = true;
+        let mut dense = SmallVec::<[(usize, u16, TableId); 20]>::new();
         for &shard in shards {
-            let Some((db, table)) = self.sample_table(shard, volatile, &mut rng) else {
+            let Some((db, table)) = self.sample_table(shard, volatile, rng) else {
                 all_sampled = false;
                 continue;
             };
@@ -201,20 +223,20 @@ impl Keyspace<'_> {
                 >= shard_db.counts.in_table(table, false)
             {
                 dense.push((shard, db, table));
-            } else if let Some(entry) = shard_db.tables[table].random_expiring(&mut rng) {
+            } else if let Some(entry) = shard_db.tables[table].random_expiring(rng) {
                 offer(db, &entry);
             }
         }
         // Prefetch all entries before reading any, so that the cache misses overlap.
-        let mut entries = SmallVec::<[(u16, Ref<'_, Entry>); 8]>::new();
+        let mut entries = SmallVec::<[(u16, Ref<'_, Entry>); 20]>::new();
         for (shard, db, table) in dense {
             let table = &self.shard(shard).db(db).tables[table];
-            let mut draws = std::iter::from_fn(|| table.random(&mut rng));
+            let mut draws = std::iter::from_fn(|| table.random(rng));
             if let Some(entry) = draws.find(|entry| !volatile || entry.expires_at_ms().is_some()) {
-                prefetch_line(entry.address());
                 entries.push((db, entry));
             }
         }
+        entries.iter().for_each(|(_, entry)| prefetch_line(entry.address()));
         entries.iter().for_each(|(db, entry)| offer(*db, entry));
         all_sampled
     }

@@ -13,7 +13,7 @@ use super::db::Db;
 use super::entry::{Entry, into_obj_mut};
 use super::events::NotifyClass;
 use super::key::Key;
-use super::obj::{Obj, Typed};
+use super::obj::Typed;
 use super::view::Keyspace;
 
 /// Limits for one step: the hashes examined, and the fields examined per hash.
@@ -41,7 +41,7 @@ impl FieldExpiryIndex {
     /// expiry times.
     #[inline]
     pub(super) fn on_insert(&mut self, key: &Key<'_>, entry: &Entry) -> Option<u64> {
-        let at = as_hash(entry).and_then(Hash::min_expiry_ms)?;
+        let at = entry.min_field_expiry_ms()?;
         self.record(key, at);
         Some(at)
     }
@@ -54,7 +54,7 @@ impl FieldExpiryIndex {
     /// Updates the index for a removed entry.
     #[inline]
     pub(super) fn on_remove(&mut self, entry: &Entry) {
-        if as_hash(entry).is_some_and(|fields| fields.volatile_len() > 0) {
+        if entry.min_field_expiry_ms().is_some() {
             self.0.remove(hash_bytes(entry.key_bytes()), entry.key_bytes());
         }
     }
@@ -80,13 +80,6 @@ impl FieldExpiryIndex {
     }
 }
 
-fn as_hash(entry: &Entry) -> Option<&Hash> {
-    match entry.obj() {
-        Some(Obj::Hash(hash)) => Some(hash),
-        _ => None,
-    }
-}
-
 impl Db {
     /// Returns the number of hashes with expiring fields.
     pub fn volatile_hashes(&self) -> usize {
@@ -98,7 +91,7 @@ impl Db {
     pub fn has_field_ttls(&self) -> bool {
         self.indexes.field_expiries.0.iter().any(|indexed| {
             let entry = self.find(&Key::new(indexed.name()));
-            entry.is_some_and(|entry| as_hash(&entry).is_some_and(|hash| hash.volatile_len() > 0))
+            entry.is_some_and(|entry| entry.min_field_expiry_ms().is_some())
         })
     }
 }
@@ -162,7 +155,10 @@ impl Keyspace<'_> {
             return;
         }
         let mut subkeys = self.subkeys();
-        let Some(entry) = self.db_for_key_mut(db, key).find_mut(key) else { return };
+        let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key) else { return };
+        if entry.min_field_expiry_ms().is_some() {
+            entry.expand();
+        }
         let Some(hash) = into_obj_mut(entry).and_then(Hash::of_mut) else { return };
         let mut expired = Vec::new();
         let sweep = hash.sweep_expired(now_ms, STEP_FIELDS, 0, |field| {

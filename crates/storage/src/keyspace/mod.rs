@@ -50,14 +50,19 @@ mod write_batch;
 
 pub use blocked::{BlockedKind, Waiter, Waiters};
 pub use cold_values::{LoadedValues, Promotion};
-pub use compact::{Compaction, CompressionStats, Compressor, Sweep, SweepStep, TemplateStats};
+pub use compact::{
+    Compaction, CompressionStats, Compressor, Sweep, SweepPosition, SweepStep, TemplateStats,
+    Urgency,
+};
 pub use databases::Databases;
 pub use db::{Db, TableId, prefetch_keys};
 pub use defrag::ShardDefrag;
 pub use demotion::{ClockHand, DemotionScan};
 pub use detached::DetachedEntries;
 pub use documents::{ChangedDocuments, DatabaseReset, SEARCH_DB};
-pub use entry::{EMBEDDED_BYTES_MAX, Entry, Expanded, Expansions, KeyRef, Occasion, ValueRef};
+pub use entry::{
+    EMBEDDED_BYTES_MAX, Entry, Expanded, Expansions, HashRef, KeyRef, Occasion, ValueRef,
+};
 pub use events::{Event, Invalidation, NotifyClass, Subkeys};
 pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionOrder, EvictionPool};
 pub use expire::{ExpiryPolicy, VolatileCounts};

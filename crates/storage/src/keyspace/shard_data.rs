@@ -5,7 +5,6 @@ use std::sync::Arc;
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotSink};
 
 use super::blocked::Waiters;
-use super::compact::SweepCursor;
 use super::counts::ShardCount;
 use super::databases::Databases;
 use super::db::{Db, Layout};
@@ -30,8 +29,6 @@ pub struct ShardData {
     pub watchers: Watchers,
     pub(super) tracked: TrackingTable,
     pub(super) expire_cursor: ExpireCursor,
-    /// The positions of the background sweep and of the urgent sweep.
-    pub(super) sweeps: [SweepCursor; 2],
     /// No database below this number has a snapshot in progress.
     snapshot_cursor: u16,
 }
@@ -46,7 +43,6 @@ impl ShardData {
             watchers: Watchers::default(),
             tracked: TrackingTable::default(),
             expire_cursor: ExpireCursor::default(),
-            sweeps: Default::default(),
             snapshot_cursor: 0,
         }
     }

@@ -75,7 +75,9 @@ impl Store {
         } else {
             Layout::Single
         };
-        let counts: Box<[Arc<ShardCount>]> = (0..count).map(|_| Arc::default()).collect();
+        let compaction = Compaction::new(config.clone());
+        let counts =
+            Box::from_iter((0..count).map(|_| ShardCount::new(compaction.pending_total.clone())));
         let shards = Shards::new(count, latching_threads == 1, |shard| {
             ShardData::new(layout, counts[shard].clone())
         });
@@ -85,7 +87,7 @@ impl Store {
         let tracking = TrackingState::default();
         Self {
             shards,
-            compaction: Compaction::new(config.clone()),
+            compaction,
             config,
             databases,
             selected,
@@ -157,12 +159,6 @@ impl Store {
     /// Returns the number of keys in all databases. Needs no latch, and can lag in the same way.
     pub fn key_count(&self) -> u64 {
         self.counts.iter().map(|count| count.get(false)).sum()
-    }
-
-    /// Returns a shard that has keys, if there is one. Needs no latch.
-    pub fn random_populated_shard(&self) -> Option<usize> {
-        let first = rand::random_range(0..self.counts.len());
-        (first..self.counts.len()).chain(0..first).find(|shard| self.counts[*shard].get(false) > 0)
     }
 
     pub fn databases(&self) -> u16 {

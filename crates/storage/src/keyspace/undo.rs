@@ -568,6 +568,9 @@ mod tests {
                     apply(&mut ks.with_db(*db), *key, op.clone());
                 }
                 how(&mut ks, false);
+                for shard in 0..store.shards.count() {
+                    ks.shard_mut(shard).dbs.for_each_mut(|_, db| db.assert_pending_bytes());
+                }
                 contents(&ks)
             };
             let old = run(&before, |_, _| {});

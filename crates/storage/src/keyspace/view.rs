@@ -14,7 +14,7 @@ use super::access::AccessClock;
 use super::cold_values::LoadedValues;
 use super::db::Db;
 use super::documents::ChangedDocuments;
-use super::entry::{Entry, Expansions, KeyRef, into_typed_mut};
+use super::entry::{Entry, Expansions, HashRef, KeyRef, into_typed_mut};
 use super::events::{Event, NotifyClass};
 use super::expire::ExpiryPolicy;
 use super::indexes::IndexedWrite;
@@ -438,8 +438,10 @@ impl<'a> Keyspace<'a> {
         if touch {
             // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
             unsafe { found.record_access(|bits| access.after_access(bits)) };
-            if found.is_compact() {
-                return self.record_compact_read(key);
+            // SAFETY: as above.
+            let is_hot = found.is_compact() && unsafe { found.record_compact_read(self.now_ms) };
+            if is_hot && self.may_expand_for_read() {
+                return self.expand_for_read(key);
             }
         }
         Some(found)
@@ -515,6 +517,12 @@ impl<'a> Keyspace<'a> {
     /// Looks up a value of type `T` for reading.
     pub fn read<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&T>, WrongType> {
         self.read_entry(key).map(KeyRef::typed).transpose()
+    }
+
+    /// Looks up a hash to read single fields of it.
+    #[inline]
+    pub fn read_hash(&mut self, key: &Key<'_>) -> Result<Option<HashRef<'_>>, WrongType> {
+        self.read_entry(key).map(KeyRef::hash).transpose()
     }
 
     /// Looks up a value of type `T` for writing.
@@ -595,6 +603,10 @@ impl<'a> Keyspace<'a> {
     /// Inserts an entry whose key must not exist.
     pub fn insert_entry(&mut self, key: &Key<'_>, mut entry: Entry) {
         entry.set_access(self.access_clock().initial());
+        if !self.store.is_tiered() {
+            // The urgent sweep spares a new key only if it has been accessed again.
+            entry.mark_idle();
+        }
         let db = self.db;
         if self.effects.undo.is_active() {
             self.save_absence(db, key);
@@ -658,6 +670,9 @@ impl<'a> Keyspace<'a> {
         let kind = cfg!(debug_assertions).then(|| entry.kind());
         let result = modify(&mut entry);
         debug_assert!(kind == Some(entry.kind()), "the indexes would miss a change of the type");
+        let pending_bytes = entry.pending_bytes();
+        drop(entry);
+        self.db_for_key_mut(self.db, key).pending.close(pending_bytes);
         Some(result)
     }
 

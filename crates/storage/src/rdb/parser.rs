@@ -122,9 +122,10 @@ impl Record {
         Ok(&self.bytes[reader.position..])
     }
 
-    fn has_many_nodes(&self) -> bool {
+    /// Returns `true` for a list or a stream with at least this many nodes.
+    pub fn has_nodes_at_least(&self, min: u64) -> bool {
         let count = || Reader::new(self.value().ok()?).length().ok();
-        self.kind.has_nodes() && count().is_some_and(|nodes| nodes >= SPLIT_NODES_MIN)
+        self.kind.has_nodes() && count().is_some_and(|nodes| nodes >= min)
     }
 
     /// Returns the name of the encoding as Redis and Valkey log it.
@@ -238,6 +239,11 @@ impl<R: Read> Parser<R> {
         self
     }
 
+    /// The same for lists and streams, unless more is split already.
+    pub fn split_values_with_nodes(&mut self) {
+        self.splits.get_or_insert(RdbType::has_nodes);
+    }
+
     /// The same for large values of all types but strings.
     pub fn splitting_all_values(mut self) -> Self {
         self.splits = Some(|kind| kind == RdbType::Module || ElementLayout::of(kind).is_some());
@@ -248,7 +254,7 @@ impl<R: Read> Parser<R> {
     /// that for [`Parser::decode_nodes`], [`Parser::complete`] and their like, or else skips it.
     #[inline]
     pub fn is_split(&self, record: &Record) -> bool {
-        self.has_chunks || self.splits.is_some() && record.has_many_nodes()
+        self.has_chunks || self.splits.is_some() && record.has_nodes_at_least(SPLIT_NODES_MIN)
     }
 
     /// Reads the rest of the last record.

@@ -2,6 +2,7 @@
 
 use tsubame_storage::keyspace::TemplateStats;
 use tsubame_storage::stats::human_bytes;
+use tsubame_types::node_compression::NodeStats;
 
 use super::{InfoWriter, sections};
 use crate::server::{LogMemory, Server};
@@ -70,11 +71,15 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("active_defrag_running", server.memory.defrag.cpu_percent());
     out.field("lazyfree_pending_objects", server.memory.lazy_free.pending());
     out.field("lazyfreed_objects", server.memory.lazy_free.freed());
-    let strings = server.engine.store.compaction.dictionaries.stats();
-    out.field("compressed_strings", strings.strings);
-    out.field("compression_saved_bytes", strings.saved_bytes);
-    out.field("compression_dictionaries", strings.dictionaries);
-    out.field("mem_compression_dictionaries", strings.dictionary_bytes);
+    let compaction = &server.engine.store.compaction;
+    let (values, nodes) = (compaction.dictionaries.stats(), NodeStats::read());
+    out.field("compressed_strings", values.strings);
+    out.field("compressed_hashes", values.hashes);
+    out.field("compressed_nodes", nodes.nodes);
+    out.field("compression_saved_bytes", values.saved_bytes + nodes.saved_bytes);
+    out.field("compression_pending_bytes", compaction.pending_bytes());
+    out.field("compression_dictionaries", values.dictionaries);
+    out.field("mem_compression_dictionaries", values.dictionary_bytes);
     let hashes = TemplateStats::read();
     out.field("hash_templates", hashes.templates);
     out.field("hash_template_keys", hashes.hashes);

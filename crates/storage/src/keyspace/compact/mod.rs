@@ -2,37 +2,39 @@
 //! their layout. See `docs/internals/compact-entries.md`.
 
 mod dictionary;
+mod pending;
 mod sweep;
 mod template;
 #[cfg(test)]
 mod tests;
 mod training;
 
-use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_config::Config;
+use tsubame_types::node_compression::NodeStats;
 
 pub(super) use self::dictionary::Dictionary;
-pub(super) use self::sweep::SweepCursor;
-pub use self::sweep::{Sweep, SweepStep};
+pub(super) use self::pending::PendingBytes;
+pub(super) use self::sweep::Lap;
+pub use self::sweep::{Sweep, SweepPosition, SweepStep};
 pub(super) use self::template::Template;
 pub use self::template::TemplateStats;
+pub(super) use self::training::Attempt;
 use self::training::Dictionaries;
-pub use self::training::{CompressionStats, Compressor};
+pub use self::training::{CompressionStats, Compressor, Urgency};
 use super::entry::{Entry, KeyRef, Occasion};
 use super::key::Key;
+use super::obj::ObjType;
+use super::store::Store;
 use super::view::Keyspace;
 
-/// The lengths of the strings that are compressed. A longer one would delay each read of it.
-const STRING_LENS: Range<usize> = 64..64 << 10;
-
 /// The limit of an embedded value, with room for the fields of a compact entry.
-const PAYLOAD_BYTES_MAX: usize = u16::MAX as usize - 8;
+const PAYLOAD_BYTES_MAX: usize = u16::MAX as usize - 24;
 
-/// The entries that reads have expanded may exceed `maxmemory` by one part in this many.
+/// The entries that reads have expanded may exceed the memory limit by one part in this many.
 const UNCOUNTED_DIVISOR: u64 = 64;
 
 /// The state that the compact entries of a store share.
@@ -42,6 +44,9 @@ pub struct Compaction {
     /// `compact-all`: every value becomes compact as soon as possible.
     pub is_forced: bool,
     pub dictionaries: Arc<Dictionaries>,
+    /// The bytes that the data may take in the process's cgroup, or 0 if that has no limit.
+    pub cgroup_bytes: AtomicU64,
+    pub(super) pending_total: Arc<AtomicI64>,
     /// The number of entries that reads have expanded.
     pub hot_entries: AtomicU64,
     /// The growth of those entries, as far as it does not count towards `maxmemory` yet.
@@ -55,30 +60,64 @@ impl Compaction {
             is_forced: config.compact_all.get(),
             config,
             dictionaries: Arc::default(),
+            cgroup_bytes: AtomicU64::new(0),
+            pending_total: Arc::default(),
             hot_entries: AtomicU64::new(0),
             uncounted_bytes: AtomicU64::new(0),
             uncounted: TemporaryMemory::default(),
         }
     }
 
-    /// Frees the buffers that the calling thread keeps for compression and decompression.
-    pub fn release_thread_contexts() {
-        dictionary::release_thread_contexts();
-    }
-
-    /// `is_urgent` says that memory is needed now, so that an outdated dictionary is good enough.
-    pub fn compressor(&self, is_urgent: bool) -> Compressor<'_> {
-        self.dictionaries.compressor(is_urgent, self.is_forced)
-    }
-
-    /// Compresses an entry that is not in the keyspace yet, if it holds a suitable string.
-    pub fn compress(&self, entry: &mut Entry, compressor: &mut Compressor<'_>) {
-        let is_candidate = |text| is_candidate(text, &self.string_lens());
-        if entry.plain_text().is_some_and(is_candidate) && !compressor.is_waiting() {
-            entry.compress(compressor);
-            // A sweep must still try it, because it may only have been a sample.
-            entry.set_incompressible(false);
+    /// Returns the memory in bytes that compaction tries to stay within, or 0 if there is no limit.
+    #[inline]
+    pub fn memory_limit(&self) -> u64 {
+        match (self.config.maxmemory.get(), self.cgroup_bytes.load(Ordering::Relaxed)) {
+            (limit, 0) | (0, limit) => limit,
+            (maxmemory, cgroup) => maxmemory.min(cgroup),
         }
+    }
+
+    /// Returns about the most memory that compaction could still free, in bytes.
+    #[inline]
+    pub fn pending_bytes(&self) -> u64 {
+        self.pending_total.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Like [`Compaction::pending_bytes`], without what does not count towards `maxmemory`.
+    #[inline]
+    pub fn counted_pending_bytes(&self) -> u64 {
+        self.pending_bytes().saturating_sub(self.uncounted_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Returns the original size of all compressed values and nodes minus their compressed size.
+    pub fn saved_bytes(&self) -> u64 {
+        self.dictionaries.stats().saved_bytes + NodeStats::read().saved_bytes
+    }
+
+    pub fn compressor(&self, urgency: Urgency) -> Compressor<'_> {
+        self.dictionaries.compressor(urgency, self.is_forced)
+    }
+
+    /// Makes a string or a small collection as small as possible. If it is in the keyspace, the
+    /// caller counts the change.
+    pub fn compact(&self, entry: &mut Entry, compressor: &mut Compressor<'_>) {
+        if entry.compressible_nodes().is_none() {
+            self.compact_flat_value(entry, compressor);
+        }
+    }
+
+    fn compact_flat_value(&self, entry: &mut Entry, compressor: &mut Compressor<'_>) -> Attempt {
+        let is_compacted = entry.compact_collection(self.occasion(Occasion::Idle));
+        let attempt =
+            if entry.pending_bytes() == 0 && !(self.is_forced && entry.kind() == ObjType::String) {
+                Attempt::Rejected
+            } else if self.config.string_compression.get() {
+                entry.compress(compressor)
+            } else {
+                entry.set_incompressible(true);
+                Attempt::Rejected
+            };
+        if is_compacted { Attempt::Compacted } else { attempt }
     }
 
     /// Lets up to `bytes` of the growth that reads have caused count towards `maxmemory`.
@@ -94,74 +133,66 @@ impl Compaction {
     fn occasion(&self, unless_forced: Occasion) -> Occasion {
         if self.is_forced { Occasion::Forced } else { unless_forced }
     }
+}
 
-    fn string_lens(&self) -> Range<usize> {
-        match self.config.string_compression.get() {
-            true if self.is_forced => 1..STRING_LENS.end,
-            true => STRING_LENS,
-            false => 0..0,
-        }
-    }
-
-    fn may_expand_for_read(&self) -> bool {
-        let max = self.config.maxmemory.get();
-        max == 0 || self.uncounted_bytes.load(Ordering::Relaxed) < max / UNCOUNTED_DIVISOR
+impl Store {
+    /// Returns `true` if the inner nodes of lists and streams are compressed. With tiered storage,
+    /// they move to the device instead.
+    pub fn compresses_nodes(&self) -> bool {
+        self.config.string_compression.get() && !self.is_tiered()
     }
 }
 
 impl Keyspace<'_> {
-    /// Records a read of a compact entry, and returns the entry, which may have moved.
-    #[inline(never)]
-    pub(super) fn record_compact_read(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
-        self.expand_if_hot(key);
-        Some(self.key_ref(self.db_for_key(self.db, key).find(key)?))
+    pub(super) fn may_expand_for_read(&self) -> bool {
+        let compaction = &self.store.compaction;
+        let (limit, uncounted) = (compaction.memory_limit(), &compaction.uncounted_bytes);
+        !self.store.is_scratch()
+            && (limit == 0 || uncounted.load(Ordering::Relaxed) < limit / UNCOUNTED_DIVISOR)
     }
 
-    /// Expands a compact entry in place at its second read within a second.
-    fn expand_if_hot(&mut self, key: &Key<'_>) {
-        let (store, db, now_ms) = (self.store, self.db, self.now_ms);
-        let Some(mut entry) = self.db_for_key_mut(db, key).find_to_move(key) else { return };
-        let compaction = &store.compaction;
-        if !entry.record_compact_read(now_ms)
-            || store.is_scratch()
-            || !compaction.may_expand_for_read()
-        {
-            return;
-        }
+    /// Expands a compact entry in place, and returns it.
+    pub(super) fn expand_for_read(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
+        let compaction = &self.store.compaction;
+        let db = self.db_for_key_mut(self.db, key);
+        let mut entry = db.find_to_move(key)?;
         let before = entry.allocated_bytes();
         entry.expand();
         compaction.hot_entries.fetch_add(1, Ordering::Relaxed);
-        if store.config.maxmemory.get() > 0 {
+        if compaction.memory_limit() > 0 {
             let growth = entry.allocated_bytes().saturating_sub(before);
             compaction.uncounted.add(growth as i64);
             compaction.uncounted_bytes.fetch_add(growth as u64, Ordering::Relaxed);
         }
+        drop(entry);
+        db.close_entry(Some(key));
+        Some(self.key_ref(self.db_for_key(self.db, key).find(key)?))
     }
 
-    /// Makes a collection compact if the running command has created it with several elements. Such
-    /// a record is rarely changed again soon, except by a script.
+    /// Counts the pending bytes of a key that has changed. Makes a collection compact if the running
+    /// command has created it with several elements. Such a record is rarely changed again soon,
+    /// except by a script.
     #[inline]
-    pub(super) fn compact_if_created(&mut self, key: &Key<'_>, elements: usize) {
+    pub(super) fn finish_write(&mut self, key: &Key<'_>, elements: usize) {
         if elements > 1 && self.created_hash == key.hash && !self.is_script
             || self.store.compaction.is_forced
         {
             self.compact(key);
         }
+        self.db_for_key_mut(self.db, key).close_entry(Some(key));
     }
 
     #[inline(never)]
     fn compact(&mut self, key: &Key<'_>) {
-        let (compaction, db) = (&self.store.compaction, self.db);
-        if let Some(mut entry) = self.db_for_key_mut(db, key).find_to_move(key)
-            && !entry.compact_collection(compaction.occasion(Occasion::Created))
-            && compaction.is_forced
-        {
-            compaction.compress(&mut entry, &mut compaction.compressor(true));
+        let (store, compaction) = (self.store, &self.store.compaction);
+        let Some(mut entry) = self.db_for_key_mut(self.db, key).find_to_move(key) else { return };
+        if compaction.is_forced {
+            if let Some(nodes) = entry.compressible_nodes().filter(|_| store.compresses_nodes()) {
+                nodes.compress_all();
+            }
+            compaction.compact(&mut entry, &mut compaction.compressor(Urgency::Immediate));
+        } else {
+            entry.compact_collection(Occasion::Created);
         }
     }
-}
-
-/// `PFCOUNT` writes to a HyperLogLog, which would expand it whatever the memory in use.
-fn is_candidate(text: &[u8], lens: &Range<usize>) -> bool {
-    lens.contains(&text.len()) && !text.starts_with(b"HYLL")
 }

@@ -1,64 +1,91 @@
-//! The sweeps that make the idle entries of a shard compact.
+//! The sweeps that make the pending entries of a shard compact.
 //!
-//! A change of encoding is not a write, so this module accesses the tables directly and bypasses
-//! the write hooks.
-
-use std::ops::Range;
+//! A sweep passes the databases of a shard, including those that are being loaded, and runs a *lap*
+//! through each one that has pending bytes. A change of form is not a write, so this module accesses
+//! the tables directly and bypasses the write hooks.
 
 use tsubame_types::table::Pointer;
 
-use super::Compressor;
+use super::{Attempt, Compressor};
 use crate::keyspace::access::AccessClock;
-use crate::keyspace::db::TableId;
-use crate::keyspace::entry::{Entry, Occasion};
+use crate::keyspace::db::Db;
+use crate::keyspace::entry::Entry;
 use crate::keyspace::locks::LockedKeys;
+use crate::keyspace::shard_data::ShardData;
+use crate::keyspace::store::Store;
 use crate::keyspace::view::Keyspace;
 
-/// A step ends after about this many entries, or after the first bucket in which it finds work.
-const STEP_ENTRIES: usize = 16;
+/// A step ends after this many buckets, or when it has tried this many bytes.
+const STEP_BUCKETS: usize = 16;
+const STEP_BYTES: usize = 2048;
+
+/// A smaller value counts as this much work.
+const TRIED_BYTES_MIN: usize = 256;
+
+/// A lap leaves a value after this many nodes, because writes may keep adding more.
+const REPEATS_MAX: u16 = 16_384;
 
 /// The seconds without an access after which an entry is idle, for each kind of sweep.
 const BACKGROUND_IDLE_S: u32 = 10;
 const URGENT_IDLE_S: u32 = 2;
 
-/// Each shard has one position for each kind of sweep.
+/// A list or stream that is in use is compressed if it has had this many pending bytes for that time.
+const BACKLOG_BYTES_MIN: usize = 1 << 20;
+
+/// The background sweep leaves a longer string that is changed in place, such as a bitmap.
+const EDITED_STRING_BYTES_MAX: usize = 4096;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sweep {
-    /// Takes the entries that have been idle for some time. If memory `is_short`, other strings
-    /// also become samples for the first dictionary.
-    Background { is_short: bool },
-    /// Runs before an eviction. Also takes the entries that have not been accessed since it last
+    /// Takes the entries that have been idle for some time.
+    Background,
+    /// Runs when memory is short. Also takes the entries that have not been accessed since it last
     /// passed them, as in the CLOCK algorithm.
-    Urgent,
+    Urgent {
+        /// It skips a database that has fewer pending bytes per 1,000 keys.
+        density_min: u64,
+        /// It spares no entry for being in use.
+        takes_all: bool,
+    },
 }
 
 /// The position of a sweep within a shard.
 #[derive(Debug, Default, Clone, Copy)]
-pub(in crate::keyspace) struct SweepCursor {
-    position: u64,
-    table: u32,
+pub struct SweepPosition {
     db: u16,
-    /// The generation of dictionaries at the start of this lap.
-    generation: u32,
-    /// This is the first lap of that generation, so incompressible entries are tried again.
-    retries: bool,
+    is_in_staged: bool,
+    is_in_lap: bool,
 }
 
-/// The entries that one step has seen.
+/// The position within a database, which all sweeps share.
+#[derive(Debug, Default, Clone, Copy)]
+pub(in crate::keyspace) struct Lap {
+    cursor: u64,
+    /// The pending bytes of the entries that it has passed.
+    left_bytes: i64,
+    table: u16,
+    /// The generation of dictionaries, and whether compression was off, when it started.
+    generation: u16,
+    is_compression_off: bool,
+    /// One of the two has changed, so rejected values are tried again.
+    retries: bool,
+    retries_nodes: bool,
+    /// The steps for which it has stayed at this bucket, to try the nodes of its values.
+    repeats: u16,
+}
+
+/// What one step has done. The sizes are pending bytes.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct SweepStep {
     pub visited: usize,
-    /// Those that it has made compact, and the memory that this has freed in bytes.
-    pub compacted: usize,
-    pub freed_bytes: usize,
-    /// Those that it has taken as samples, and those that it has tried without success.
-    pub sampled: usize,
-    rejected: usize,
-    /// Those that a later lap should take, because they are not idle, or because they are locked.
-    pub postponed: usize,
-    pub locked: usize,
-    /// The step has reached the end of the shard.
-    pub has_ended_lap: bool,
+    /// What it has made compact, rejected or taken as a sample.
+    pub tried_bytes: usize,
+    /// What it has left because it is in use.
+    pub spared_bytes: usize,
+    /// Another lap may find work even if the keyspace does not change.
+    pub needs_another_lap: bool,
+    /// The step has reached the end of the shard, and has reset the position.
+    pub has_ended_shard: bool,
 }
 
 impl Keyspace<'_> {
@@ -66,106 +93,181 @@ impl Keyspace<'_> {
     pub fn sweep_step(
         &mut self,
         shard: usize,
+        position: &mut SweepPosition,
         sweep: Sweep,
         compressor: &mut Compressor<'_>,
     ) -> SweepStep {
-        let (compaction, clock) = (&self.store.compaction, self.access_clock());
-        let (lens, occasion) = (compaction.string_lens(), compaction.occasion(Occasion::Idle));
-        let (shard, which) = (self.shard_mut(shard), usize::from(sweep == Sweep::Urgent));
-        let (mut cursor, generation) = (shard.sweeps[which], compaction.dictionaries.generation());
-        if cursor.generation != generation {
-            cursor = SweepCursor { generation, retries: true, ..SweepCursor::default() };
-        }
-        let (step, retries) = (SweepStep::default(), cursor.retries);
-        let mut visitor = Visitor { sweep, clock, lens, occasion, retries, compressor, step };
-        for _ in 0..STEP_ENTRIES {
-            let Some((number, db, locked)) = shard.next_db_and_locks(cursor.db) else {
-                cursor = SweepCursor { generation, ..SweepCursor::default() };
-                visitor.step.has_ended_lap = true;
+        let (store, clock, now_ms) = (self.store, self.access_clock(), self.now_ms);
+        let ShardData { dbs, staged, locked, .. } = self.shard_mut(shard);
+        let step = SweepStep::default();
+        let mut visitor = Visitor { store, sweep, clock, now_ms, locked, compressor, step };
+        for _ in 0..STEP_BUCKETS {
+            let dbs = if position.is_in_staged { staged.as_deref_mut() } else { Some(&mut *dbs) };
+            let number = dbs.as_ref().and_then(|dbs| Some(dbs.iter_from(position.db).next()?.0));
+            let Some((dbs, number)) = dbs.zip(number) else {
+                let is_in_staged = !position.is_in_staged;
+                *position = SweepPosition { is_in_staged, ..SweepPosition::default() };
+                if is_in_staged {
+                    continue;
+                }
+                visitor.step.has_ended_shard = true;
                 break;
             };
-            if number != cursor.db {
-                (cursor.db, cursor.table, cursor.position) = (number, 0, 0);
-            }
-            let Some(table) = db.tables.get_mut(cursor.table as TableId) else {
-                (cursor.db, cursor.table, cursor.position) = (number + 1, 0, 0);
-                continue;
-            };
-            cursor.position = table.scan_mut(cursor.position, |entry| visitor.visit(entry, locked));
-            cursor.table += u32::from(cursor.position == 0);
-            let SweepStep { visited, compacted, rejected, .. } = visitor.step;
-            if visited >= STEP_ENTRIES || compacted + rejected > 0 {
+            let db = dbs.get_mut(number);
+            db.close_entry(None);
+            position.is_in_lap =
+                (position.is_in_lap || visitor.joins_lap(db)) && visitor.advance(db);
+            position.db = number + u16::from(!position.is_in_lap);
+            if position.is_in_lap {
                 break;
             }
         }
-        shard.sweeps[which] = cursor;
         visitor.step
     }
 }
 
 struct Visitor<'a, 'c> {
+    store: &'a Store,
     sweep: Sweep,
     clock: AccessClock,
-    /// The lengths of the strings to compress.
-    lens: Range<usize>,
-    occasion: Occasion,
-    retries: bool,
+    now_ms: u64,
+    locked: &'a LockedKeys,
     compressor: &'a mut Compressor<'c>,
     step: SweepStep,
 }
 
 impl Visitor<'_, '_> {
-    fn visit(&mut self, entry: &mut Entry, locked: &LockedKeys) {
-        self.step.visited += 1;
-        if entry.is_incompressible() {
-            if !self.retries {
-                return;
+    /// Returns `true` if the database is worth a lap.
+    fn joins_lap(&mut self, db: &mut Db) -> bool {
+        db.pending.record_sweep(0);
+        let generation = self.store.compaction.dictionaries.generation() as u16;
+        let (old, is_compression_off) = (db.lap, !self.store.config.string_compression.get());
+        if (old.generation, old.is_compression_off) != (generation, is_compression_off) {
+            let retries = !is_compression_off;
+            let retries_nodes = retries && (old.retries_nodes || old.is_compression_off);
+            db.lap =
+                Lap { generation, is_compression_off, retries, retries_nodes, ..Lap::default() };
+        }
+        let bytes = db.pending.get();
+        let joins = match self.sweep {
+            Sweep::Background => bytes != 0 || db.lap.retries || self.store.compaction.is_forced,
+            Sweep::Urgent { density_min, .. } => {
+                bytes > 0 && 1000 * bytes as u64 >= density_min.saturating_mul(db.len() as u64)
             }
-            entry.set_incompressible(false);
-        }
-        let is_string = entry.plain_text().is_some_and(|it| super::is_candidate(it, &self.lens));
-        // Such a value can grow a little.
-        let is_moved = self.sweep == (Sweep::Background { is_short: false })
-            && !self.lens.is_empty()
-            && entry.has_obsolete_dictionary();
-        if !is_string && !is_moved && !entry.is_small_collection() {
-            return;
-        }
-        if !locked.is_empty() && locked.contains(entry.hash()) {
-            self.step.locked += 1;
-            return;
-        }
-        if !(self.is_idle(entry, is_string) || self.occasion == Occasion::Forced)
-            || is_string && self.compressor.is_waiting()
-        {
-            self.step.postponed += 1;
-            return;
-        }
-        let before = entry.allocated_bytes();
-        let is_compact = match is_string {
-            true => entry.compress(self.compressor),
-            false if is_moved => entry.recompress(self.compressor),
-            false => entry.compact_collection(self.occasion),
         };
-        *(if is_compact { &mut self.step.compacted } else { &mut self.step.rejected }) += 1;
-        self.step.sampled += std::mem::take(&mut self.compressor.sampled);
-        self.step.freed_bytes += before.saturating_sub(entry.allocated_bytes());
+        self.step.needs_another_lap |= joins && (db.lap.table, db.lap.cursor) != (0, 0);
+        joins
     }
 
-    fn is_idle(&self, entry: &mut Entry, is_string: bool) -> bool {
+    /// Visits a few buckets. Returns `false` at the end of the lap.
+    fn advance(&mut self, Db { tables, pending, lap, .. }: &mut Db) -> bool {
+        if (lap.table, lap.cursor) == (0, 0) {
+            pending.start_lap();
+        }
+        let mut change = 0;
+        for _ in 0..STEP_BUCKETS {
+            let Some(table) = tables.get_mut(usize::from(lap.table)) else { break };
+            let (mut left_bytes, mut has_more) = (0, false);
+            let next = table.scan_mut(lap.cursor, |entry| {
+                self.step.visited += 1;
+                let before = entry.pending_bytes();
+                if before > 0 || lap.retries || self.store.compaction.is_forced {
+                    has_more |= self.visit(entry, lap);
+                    let after = entry.pending_bytes() as i64;
+                    (left_bytes, change) = (left_bytes + after, change + after - before as i64);
+                }
+            });
+            lap.repeats = if has_more { (lap.repeats + 1) % REPEATS_MAX } else { 0 };
+            self.step.needs_another_lap |= has_more;
+            if lap.repeats == 0 {
+                (lap.cursor, lap.table) = (next, lap.table + u16::from(next == 0));
+                lap.left_bytes += left_bytes;
+            }
+            if self.step.tried_bytes >= STEP_BYTES {
+                break;
+            }
+        }
+        pending.record_sweep(change);
+        let continues = usize::from(lap.table) < tables.len();
+        if !continues {
+            pending.end_lap(lap.left_bytes);
+            let Lap { generation, is_compression_off, .. } = *lap;
+            *lap = Lap { generation, is_compression_off, ..Lap::default() };
+        }
+        continues
+    }
+
+    /// Returns `true` if the entry needs further steps.
+    fn visit(&mut self, entry: &mut Entry, lap: &Lap) -> bool {
+        let compaction = &self.store.compaction;
+        if !self.locked.is_empty() && self.locked.contains(entry.hash()) {
+            self.step.needs_another_lap = true;
+            return false;
+        } else if entry.compressible_nodes().is_some() {
+            return self.visit_nodes(entry, lap);
+        } else if lap.repeats > 0 {
+            return false;
+        }
+        if lap.retries {
+            entry.set_incompressible(false);
+            if entry.has_obsolete_dictionary() && entry.recompress(self.compressor) {
+                self.step.tried_bytes += entry.size();
+            }
+        }
+        let bytes = entry.pending_bytes();
+        if !compaction.is_forced {
+            let is_edited = entry.is_raw_encoded() && bytes > EDITED_STRING_BYTES_MAX;
+            if bytes == 0 || is_edited && self.sweep == Sweep::Background {
+                return false;
+            } else if !self.is_idle(entry) {
+                return self.spare(bytes);
+            }
+        }
+        if compaction.compact_flat_value(entry, self.compressor) != Attempt::Deferred {
+            self.step.tried_bytes += bytes.max(TRIED_BYTES_MIN * usize::from(bytes > 0));
+        }
+        false
+    }
+
+    fn visit_nodes(&mut self, entry: &mut Entry, lap: &Lap) -> bool {
+        // An access to a queue says nothing about its inner nodes.
+        let is_due = self.sweep != Sweep::Background
+            || self.store.compaction.is_forced
+            || lap.repeats > 0
+            || self.clock.is_idle_for(entry.access(), BACKGROUND_IDLE_S);
+        let Some(nodes) = entry.compressible_nodes() else { return false };
+        if lap.retries_nodes && lap.repeats == 0 {
+            nodes.set_pending(true);
+        }
+        let (bytes, idle_ms) = (nodes.pending_bytes(), u64::from(BACKGROUND_IDLE_S) * 1000);
+        if bytes == 0 {
+            return false;
+        } else if !self.store.compresses_nodes() {
+            nodes.set_pending(false);
+        } else if is_due
+            || bytes >= BACKLOG_BYTES_MIN && nodes.pending_for_ms(self.now_ms) >= idle_ms
+        {
+            nodes.compress_step();
+        } else {
+            return self.spare(bytes);
+        }
+        self.step.tried_bytes += STEP_BYTES;
+        nodes.pending_bytes() > 0
+    }
+
+    fn spare(&mut self, bytes: usize) -> bool {
+        self.step.spared_bytes += bytes;
+        self.step.needs_another_lap = true;
+        false
+    }
+
+    fn is_idle(&self, entry: &mut Entry) -> bool {
         let is_idle_for = |seconds| self.clock.is_idle_for(entry.access(), seconds);
         match (self.sweep, self.clock.sees_reads()) {
-            (Sweep::Background { is_short: true }, _)
-                if is_string && self.compressor.needs_first_samples() =>
-            {
-                true
-            }
-            (Sweep::Background { .. }, true) => is_idle_for(BACKGROUND_IDLE_S),
-            (Sweep::Background { .. }, false) => {
-                is_idle_for(BACKGROUND_IDLE_S) && entry.mark_idle()
-            }
-            (Sweep::Urgent, sees_reads) => {
-                sees_reads && is_idle_for(URGENT_IDLE_S) || entry.mark_idle()
+            (Sweep::Background, true) => is_idle_for(BACKGROUND_IDLE_S),
+            (Sweep::Background, false) => is_idle_for(BACKGROUND_IDLE_S) && entry.mark_idle(),
+            (Sweep::Urgent { takes_all, .. }, sees_reads) => {
+                takes_all || sees_reads && is_idle_for(URGENT_IDLE_S) || entry.mark_idle()
             }
         }
     }

@@ -25,8 +25,14 @@ const PROBE_DIVISOR: u64 = 16;
 static TEMPLATES: Mutex<BTreeMap<u64, Weak<Template>>> = Mutex::new(BTreeMap::new());
 
 /// Recently seen names, so that unique ones take neither a template nor the lock. A slot holds 32
-/// bits of their hash, 24 bits of the hash of the last key, and a count.
-static SIGHTINGS: [AtomicU64; 1024] = [const { AtomicU64::new(0) }; 1024];
+/// bits of their hash, 24 bits of the hash of the last key, and a count. A file has the hashes of all
+/// templates in mixed order, so there are two slots for each. Unused pages take no memory.
+static SIGHTINGS: [[AtomicU64; WAYS]; SETS] = [const { [const { AtomicU64::new(0) }; WAYS] }; SETS];
+const WAYS: usize = 16;
+const SETS: usize = 2 * TEMPLATES_MAX / WAYS;
+
+/// The count of names that have a template. Other names do not displace them.
+const HAS_TEMPLATE: u64 = 0xFF;
 
 thread_local! {
     static LAST_FOUND: RefCell<Weak<Template>> = const { RefCell::new(Weak::new()) };
@@ -86,6 +92,7 @@ impl Template {
             let new = || Arc::new(Self { hash, names: names.into() });
             let template = (templates.len() < TEMPLATES_MAX).then(new)?;
             templates.insert(hash, Arc::downgrade(&template));
+            set_count(hash, HAS_TEMPLATE);
             Some(template)
         })
     }
@@ -97,6 +104,7 @@ impl Drop for Template {
         // Another thread may have created a successor.
         if templates.get(&self.hash).is_some_and(|template| template.strong_count() == 0) {
             templates.remove(&self.hash);
+            set_count(self.hash, SIGHTINGS_MIN);
         }
     }
 }
@@ -118,11 +126,27 @@ impl TemplateStats {
 
 /// Counts a sighting of the names with this hash. Races only lose sightings.
 fn is_common(hash: u64, key: &[u8]) -> bool {
-    let slot = &SIGHTINGS[hash as usize % SIGHTINGS.len()];
+    let slot = find_slot(hash);
     let (old, new) = (slot.load(Ordering::Relaxed), hash >> 32 << 32 | hash_bytes(key) >> 40 << 8);
     let count = if old >> 32 == new >> 32 { old & 0xFF } else { 0 };
     if count < SIGHTINGS_MIN && old >> 8 != new >> 8 {
         slot.store(new | (count + 1), Ordering::Relaxed);
     }
     count >= SIGHTINGS_MIN
+}
+
+fn set_count(hash: u64, count: u64) {
+    find_slot(hash).store(hash >> 32 << 32 | count, Ordering::Relaxed);
+}
+
+/// Returns the slot of the names with this hash, or else the one that they replace.
+fn find_slot(hash: u64) -> &'static AtomicU64 {
+    let set = &SIGHTINGS[hash as usize % SETS];
+    let load = |slot: &AtomicU64| slot.load(Ordering::Relaxed);
+    // Slots fill in order, and are never emptied.
+    set.iter().find(|slot| load(slot) >> 32 == hash >> 32 || load(slot) == 0).unwrap_or_else(|| {
+        let first = rand::random_range(0..WAYS);
+        let mut slots = set[first..].iter().chain(set);
+        slots.find(|slot| load(slot) & 0xFF != HAS_TEMPLATE).unwrap_or(&set[first])
+    })
 }

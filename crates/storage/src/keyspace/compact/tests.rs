@@ -35,24 +35,24 @@ fn record(kind: usize, n: usize) -> Vec<u8> {
     .into_bytes()
 }
 
-/// Compresses records of one kind until the next generation of dictionaries starts.
+/// Compresses records of one kind until the next training has ended.
 fn train(compaction: &Compaction, kind: usize) {
-    let generation = compaction.dictionaries.generation();
-    for n in 0.. {
-        let mut compressor = compaction.compressor(false);
-        if compaction.dictionaries.generation() != generation {
+    let trainings = compaction.dictionaries.trainings();
+    for n in 0usize.. {
+        let mut compressor = compaction.compressor(Urgency::Low);
+        if compaction.dictionaries.trainings() != trainings {
             return;
         } else if compressor.is_waiting() {
             std::thread::yield_now();
         } else {
-            Entry::text(b"k", &record(kind, n), None).compress(&mut compressor);
+            Entry::text(&n.to_le_bytes(), &record(kind, n), None).compress(&mut compressor);
         }
     }
 }
 
 fn compressed(compaction: &Compaction, text: &[u8]) -> Entry {
     let mut entry = Entry::text(b"k", text, Some(7));
-    compaction.compress(&mut entry, &mut compaction.compressor(false));
+    compaction.compact(&mut entry, &mut compaction.compressor(Urgency::Low));
     entry
 }
 
@@ -61,6 +61,47 @@ fn forced() -> Compaction {
 }
 
 proptest! {
+    #[test]
+    fn hashes_keep_their_fields_and_expiry_times(
+        fields in vec((0..20u8, 0..140usize, proptest::option::weighted(0.2, 1..4u64)), 1..9),
+        is_uniform: bool,
+    ) {
+        static COMPACTION: std::sync::LazyLock<Compaction> = std::sync::LazyLock::new(|| {
+            let compaction = forced();
+            train(&compaction, 0);
+            compaction
+        });
+        let (mut hash, limits) = (Hash::new(), Limits::from_config(&Config::default()).hash);
+        let name = |n: u8| format!("{}{n}", if n < 3 { "" } else { "field:" }).into_bytes();
+        for (n, len, expiry) in &fields {
+            let ttl = if is_uniform { fields[0].2 } else { *expiry }.map_or(Ttl::Clear, |it| Ttl::At(it << 46));
+            hash.set(&name(*n), &record(1, *len)[..*len], ttl, &limits, 0);
+        }
+        let contents = |hash: &Hash| {
+            let mut all = Vec::from_iter(hash.iter_all().map(|it| (it.0.to_vec(), it.1.to_vec(), it.2)));
+            all.sort();
+            (hash.encoding(), hash.volatile_len(), all)
+        };
+        // The later ones have a template.
+        for key in 0..5 {
+            let mut entry = Entry::object(&[key], Obj::Hash(hash.clone()), None);
+            let pending_bytes = entry.pending_bytes();
+            COMPACTION.compact(&mut entry, &mut COMPACTION.compressor(Urgency::Low));
+            let mut entry = entry.renamed(b"other");
+            prop_assert_eq!(entry.pending_bytes(), 0);
+            prop_assert_eq!(entry.min_field_expiry_ms(), hash.iter_all().filter_map(|it| it.2).min());
+            let view = KeyRef::from(&entry).hash().expect("it is a hash");
+            for name in (0..20).map(name) {
+                let values = [view.get(&name, 2 << 46), hash.get(&name, 2 << 46)];
+                prop_assert_eq!(values[0].map(|it| it.to_vec()), values[1].map(|it| it.to_vec()));
+            }
+            prop_assume!(entry.is_compact());
+            entry.expand();
+            let Some(Obj::Hash(expanded)) = entry.obj() else { panic!("it is a hash") };
+            prop_assert_eq!((contents(expanded), entry.pending_bytes()), (contents(&hash), pending_bytes));
+        }
+    }
+
     #[test]
     fn collections_keep_their_bytes(
         elements in vec([vec(0..=u8::MAX, 0..20), vec(b'0'..=b'9', 1..12)], 1..12),
@@ -106,6 +147,18 @@ fn names_are_shared_from_the_fourth_hash_and_freed_with_the_last() {
     assert_eq!(template.strong_count(), 1);
     drop(copy);
     assert_eq!(template.strong_count(), 0);
+}
+
+#[test]
+fn hashes_of_many_templates_find_them_in_any_order() {
+    let compact = |n: usize| {
+        let mut entry = hash_entry(&n.to_string(), &[&format!("a field of tenant {}", n % 5000)]);
+        entry.compact_collection(Occasion::Idle);
+        entry
+    };
+    let entries = Vec::from_iter((0..25_000).map(compact));
+    let unshared = entries[15_000..].iter().filter(|entry| entry.size() > 25).count();
+    assert!(unshared < 20, "{unshared}");
 }
 
 #[test]
@@ -156,9 +209,11 @@ fn dictionary_follows_the_data_and_is_freed_with_its_last_value() {
     assert_eq!(compaction.dictionaries.stats().dictionaries, 2);
     // With this many values, the dictionary costs less than their growth would.
     let copies = Vec::from_iter((0..4000).map(|_| old.duplicate(b"k", None)));
-    assert!(!old.recompress(&mut compaction.compressor(false)));
+    assert!(!old.recompress(&mut compaction.compressor(Urgency::Low)));
     drop(copies);
-    assert!(old.has_obsolete_dictionary() && old.recompress(&mut compaction.compressor(false)));
+    assert!(
+        old.has_obsolete_dictionary() && old.recompress(&mut compaction.compressor(Urgency::Low))
+    );
     assert_eq!(compaction.dictionaries.stats().dictionaries, 1);
     compaction.dictionaries.clear();
     assert_eq!(payload(&old), payload(&Entry::text(b"", &record(0, 1), None)));
@@ -169,12 +224,14 @@ fn dictionary_follows_the_data_and_is_freed_with_its_last_value() {
 #[test]
 fn random_bytes_are_neither_sampled_nor_compressed() {
     let compaction = Compaction::new(Arc::default());
-    let mut compressor = compaction.compressor(true);
+    let mut compressor = compaction.compressor(Urgency::High);
     let noise: Vec<u8> =
         (0..1000u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     let mut entry = Entry::text(b"k", &noise, None);
-    assert!(!entry.compress(&mut compressor) && entry.is_incompressible());
-    assert_eq!(compressor.sampled, 0);
+    assert_eq!((entry.compress(&mut compressor), entry.pending_bytes()), (Attempt::Rejected, 0));
     entry.set_text(&record(0, 0));
-    assert!(!entry.is_incompressible());
+    for attempt in [Attempt::Sampled, Attempt::Deferred] {
+        assert_eq!(entry.compress(&mut compressor), attempt);
+        assert_eq!(entry.pending_bytes(), record(0, 0).len());
+    }
 }

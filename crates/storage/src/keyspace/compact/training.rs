@@ -1,15 +1,18 @@
 //! Decides when a dictionary is trained, and which one compresses new values.
 //!
-//! Strings that are due for compression become *samples* while there is no dictionary, or after the
-//! compression ratio has changed. A temporary thread trains on them. Each result starts a new
-//! *generation*, in which the sweeps retry the strings that they have left uncompressed.
+//! Values that are due for compression become *samples* while there is no dictionary, or after the
+//! compression ratio has changed. They stay pending while a temporary thread trains on them. A new
+//! dictionary starts a *generation*, in which the sweeps retry the values that they have rejected.
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread;
 
 use parking_lot::Mutex;
 use tsubame_base::sys::{TemporaryMemory, monotonic_ms, os};
+use tsubame_types::codec::looks_random;
+use tsubame_types::table::hash_bytes;
 
 use super::dictionary::{Codec, Dictionary};
 
@@ -29,8 +32,10 @@ const DRIFT_FACTOR: f64 = 1.25;
 const RETRAINING_BYTES: usize = 1 << 30;
 /// The new dictionary is used if its output has at most this fraction of the old size.
 const IMPROVEMENT_MIN: f64 = 0.9;
-/// The pause after a training, as a multiple of its duration.
-const PAUSE_FACTOR: u64 = 5;
+/// The pause after a useless training, as a multiple of its duration. From this number of
+/// dictionaries on, it follows every training.
+const PAUSE_FACTOR: u64 = 10;
+const UNPAUSED_DICTIONARIES_MAX: usize = 16;
 
 /// A dictionary without values is dropped when it has not been used for this long.
 const UNUSED_MS: u64 = 10_000;
@@ -40,6 +45,7 @@ const UNUSED_MS: u64 = 10_000;
 pub struct Dictionaries {
     state: Mutex<State>,
     generation: AtomicU32,
+    trainings: AtomicU32,
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +61,8 @@ struct State {
     input_bytes: usize,
     last_used_ms: u64,
     pause_until_ms: u64,
+    /// The number of times that the state was cleared, which discards a running training.
+    resets: u32,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -69,54 +77,84 @@ enum Phase {
 struct Samples {
     bytes: Vec<u8>,
     lens: Vec<usize>,
+    /// The hashes of their keys, because a sweep can pass a value again.
+    keys: HashSet<u64>,
     /// The length of `bytes` at the last tick.
     checked_len: usize,
     memory: TemporaryMemory,
 }
 
-/// The state of string compression.
+/// The state of compression with dictionaries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CompressionStats {
     pub dictionaries: usize,
     pub dictionary_bytes: usize,
     pub strings: u64,
-    /// The original size of the strings minus their compressed size.
+    pub hashes: u64,
+    /// The original size of these values minus their compressed size.
     pub saved_bytes: u64,
 }
 
-/// Compresses or samples the strings of one step of work.
+/// How long compression may wait for a good dictionary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    Low,
+    /// Training starts with fewer samples.
+    High,
+    /// In addition, an outdated dictionary is used until the next one is ready.
+    Immediate,
+}
+
+/// The result of an attempt to make a value smaller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::keyspace) enum Attempt {
+    Compacted,
+    /// It would save too little.
+    Rejected,
+    /// The value has become a sample, and stays pending.
+    Sampled,
+    /// It stays pending until a dictionary has been trained.
+    Deferred,
+}
+
+/// Compresses or samples the values of one step of work.
 #[derive(Debug)]
 pub struct Compressor<'a> {
     dictionaries: &'a Arc<Dictionaries>,
     codec: Option<Arc<Codec>>,
     phase: Phase,
-    /// Strings are compressed even while a better dictionary is being prepared.
-    is_urgent: bool,
+    urgency: Urgency,
     is_forced: bool,
     payload: Vec<u8>,
-    /// The number of samples taken.
-    pub(super) sampled: usize,
     /// The input and output bytes so far.
     measured: (usize, usize),
 }
 
 impl Dictionaries {
-    pub(super) fn compressor(self: &Arc<Self>, is_urgent: bool, is_forced: bool) -> Compressor<'_> {
+    pub(super) fn compressor(
+        self: &Arc<Self>,
+        urgency: Urgency,
+        is_forced: bool,
+    ) -> Compressor<'_> {
         let state = self.state.lock();
         Compressor {
             dictionaries: self,
             codec: state.codec.clone(),
             phase: state.phase,
-            is_urgent: is_urgent || is_forced,
+            urgency: if is_forced { Urgency::Immediate } else { urgency },
             is_forced,
             payload: Vec::new(),
-            sampled: 0,
             measured: (0, 0),
         }
     }
 
     pub fn generation(&self) -> u32 {
         self.generation.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of trainings that have ended, with or without a new dictionary.
+    pub fn trainings(&self) -> u32 {
+        self.trainings.load(Ordering::Relaxed)
     }
 
     /// Starts a training whose samples have stopped growing, and drops an unused dictionary. Call
@@ -126,6 +164,10 @@ impl Dictionaries {
         let len = state.samples.bytes.len();
         if std::mem::replace(&mut state.samples.checked_len, len) == len {
             self.train_from(&mut state, samples_bytes(is_forced).0);
+        }
+        let mut obsolete = state.all.iter().filter_map(Weak::upgrade).filter(|it| it.is_obsolete());
+        if obsolete.any(|it| !it.is_retiring.swap(true, Ordering::Relaxed)) {
+            self.generation.fetch_add(1, Ordering::Relaxed);
         }
         let is_unused = |codec: &Arc<Codec>| codec.dictionary.values.load(Ordering::Relaxed) == 0;
         if state.phase != Phase::Training
@@ -139,10 +181,16 @@ impl Dictionaries {
     /// Forgets everything that was learned from the data. A dictionary that still has values is
     /// freed with the last of them.
     pub fn clear(&self) {
-        let mut state = self.state.lock();
-        state.clear();
-        // This also discards the result of a running training.
-        self.generation.fetch_add(1, Ordering::Relaxed);
+        self.state.lock().clear();
+    }
+
+    /// Starts the training with the samples so far, if there are any.
+    pub fn train_now(self: &Arc<Self>) {
+        self.train_from(&mut self.state.lock(), 1);
+    }
+
+    pub fn is_training(&self) -> bool {
+        self.state.lock().phase == Phase::Training
     }
 
     pub fn stats(&self) -> CompressionStats {
@@ -152,7 +200,9 @@ impl Dictionaries {
         for dictionary in state.all.iter().filter_map(Weak::upgrade) {
             stats.dictionaries += 1;
             stats.dictionary_bytes += dictionary.heap_bytes();
-            stats.strings += dictionary.values.load(Ordering::Relaxed).max(0) as u64;
+            let hashes = dictionary.hashes.load(Ordering::Relaxed).max(0);
+            stats.strings += (dictionary.values.load(Ordering::Relaxed) - hashes).max(0) as u64;
+            stats.hashes += hashes as u64;
             stats.saved_bytes += dictionary.saved_bytes.load(Ordering::Relaxed).max(0) as u64;
         }
         stats
@@ -160,19 +210,16 @@ impl Dictionaries {
 
     /// Starts the training if there are at least `bytes_min` of samples.
     fn train_from(self: &Arc<Self>, state: &mut State, bytes_min: usize) {
-        if state.phase != Phase::Sampling
-            || state.samples.bytes.len() < bytes_min
-            || monotonic_ms() < state.pause_until_ms
-        {
+        if state.phase != Phase::Sampling || state.samples.bytes.len() < bytes_min {
             return;
         }
-        let (this, generation) = (self.clone(), self.generation());
+        let (this, resets) = (self.clone(), state.resets);
         let (samples, old) = (std::mem::take(&mut state.samples), state.codec.clone());
         let train = move || {
             let started_ms = monotonic_ms();
             let codec = samples.train(old.as_deref());
             drop((samples, old));
-            this.finish_training(generation, codec, started_ms);
+            this.finish_training(resets, codec, started_ms);
         };
         // If the thread cannot start, new samples are collected.
         if thread::Builder::new().name("dictionary".into()).spawn(train).is_ok() {
@@ -180,29 +227,33 @@ impl Dictionaries {
         }
     }
 
-    fn finish_training(&self, generation: u32, codec: Option<Codec>, started_ms: u64) {
+    fn finish_training(&self, resets: u32, codec: Option<Codec>, started_ms: u64) {
         let (mut state, now_ms) = (self.state.lock(), monotonic_ms());
-        if self.generation() != generation {
+        if state.resets != resets {
             return;
         }
         let mut all = std::mem::take(&mut state.all);
         all.retain(|dictionary| dictionary.strong_count() > 0);
         all.extend(codec.iter().map(|codec| Arc::downgrade(&codec.dictionary)));
+        self.trainings.fetch_add(1, Ordering::Relaxed);
+        let pauses = codec.is_none() || all.len() > UNPAUSED_DICTIONARIES_MAX;
+        self.generation.fetch_add(codec.is_some().into(), Ordering::Relaxed);
         *state = State {
             codec: codec.map(Arc::new).or(state.codec.take()),
             all,
             phase: Phase::Compressing,
             last_used_ms: now_ms,
-            pause_until_ms: now_ms + PAUSE_FACTOR * (now_ms - started_ms),
+            pause_until_ms: now_ms + u64::from(pauses) * PAUSE_FACTOR * (now_ms - started_ms),
+            resets,
             ..State::default()
         };
-        self.generation.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 impl State {
     fn clear(&mut self) {
-        *self = Self { all: std::mem::take(&mut self.all), ..Self::default() };
+        let resets = self.resets.wrapping_add(1);
+        *self = Self { all: std::mem::take(&mut self.all), resets, ..Self::default() };
     }
 
     /// Records the result of compressing some strings, and decides whether to train again.
@@ -217,7 +268,9 @@ impl State {
         let ratio = output as f64 / input as f64;
         let change = ratio / *self.baseline.get_or_insert(ratio);
         let has_drifted = !(1.0 / DRIFT_FACTOR..DRIFT_FACTOR).contains(&change);
-        if has_drifted || self.input_bytes >= RETRAINING_BYTES {
+        if (has_drifted || self.input_bytes >= RETRAINING_BYTES)
+            && self.last_used_ms >= self.pause_until_ms
+        {
             self.phase = Phase::Sampling;
         }
     }
@@ -244,42 +297,37 @@ impl Samples {
 }
 
 impl Compressor<'_> {
-    /// Returns `true` if no string can be compressed until a running training ends.
-    pub fn lacks_dictionary(&self) -> bool {
-        self.phase == Phase::Training && self.codec.is_none()
+    /// Returns `true` if no value is compressed until a running training ends.
+    pub fn is_waiting(&self) -> bool {
+        self.phase == Phase::Training && !self.is_ready()
     }
 
-    /// Returns `true` if strings must be left for the next generation.
-    pub(super) fn is_waiting(&self) -> bool {
-        self.phase == Phase::Training && !(self.is_urgent && self.codec.is_some())
+    fn is_ready(&self) -> bool {
+        self.codec.is_some()
+            && (self.phase == Phase::Compressing || self.urgency == Urgency::Immediate)
     }
 
-    /// Returns `true` if samples are being collected for the first dictionary.
-    pub(super) fn needs_first_samples(&self) -> bool {
-        self.phase == Phase::Sampling && self.codec.is_none()
-    }
-
-    /// Returns the dictionary and the payload for `text`, if `is_smaller` accepts its length. Also
-    /// returns `None` if `text` only becomes a sample.
+    /// Returns the dictionary and the payload for the `text` at `key`, if `is_smaller` accepts its
+    /// length.
     pub(in crate::keyspace) fn compress(
         &mut self,
-        text: &[u8],
+        (key, text): (&[u8], &[u8]),
         is_smaller: impl FnOnce(usize) -> bool,
-    ) -> Option<(&Arc<Dictionary>, &[u8])> {
+    ) -> Result<(&Arc<Dictionary>, &[u8]), Attempt> {
         if !self.is_forced && looks_random(text) {
-            return None;
+            return Err(Attempt::Rejected);
         }
-        if self.phase == Phase::Sampling {
-            self.add_sample(&text[..text.len().min(SAMPLE_BYTES_MAX)]);
-        }
-        let codec = self.codec.as_ref();
-        let codec = codec.filter(|_| self.is_urgent || self.phase == Phase::Compressing)?;
+        let is_sample = self.phase == Phase::Sampling
+            && self.add_sample(key, &text[..text.len().min(SAMPLE_BYTES_MAX)]);
+        let Some(codec) = self.codec.as_ref().filter(|_| self.is_ready()) else {
+            return Err(if is_sample { Attempt::Sampled } else { Attempt::Deferred });
+        };
         let is_kept = codec.compress(text, &mut self.payload)
             && self.payload.len() < super::PAYLOAD_BYTES_MAX
             && (self.is_forced || is_smaller(self.payload.len()));
         self.measured.0 += text.len();
         self.measured.1 += if is_kept { self.payload.len() } else { text.len() };
-        is_kept.then_some((&codec.dictionary, &self.payload))
+        if is_kept { Ok((&codec.dictionary, &self.payload)) } else { Err(Attempt::Rejected) }
     }
 
     /// Like [`Compressor::compress`], for an old value, which says nothing about the current data.
@@ -294,19 +342,21 @@ impl Compressor<'_> {
         is_kept.then_some((&codec.dictionary, &self.payload))
     }
 
-    fn add_sample(&mut self, text: &[u8]) {
+    /// Returns `false` if the sample is not needed.
+    fn add_sample(&mut self, key: &[u8], text: &[u8]) -> bool {
         let mut state = self.dictionaries.state.lock();
-        let (few, many) = samples_bytes(self.is_forced);
-        if state.phase == Phase::Sampling && state.samples.bytes.len() < many {
-            let Samples { bytes, lens, memory, .. } = &mut state.samples;
+        let is_new = state.phase == Phase::Sampling && state.samples.keys.insert(hash_bytes(key));
+        if is_new {
+            let Samples { bytes, lens, keys, memory, .. } = &mut state.samples;
             bytes.extend_from_slice(text);
             lens.push(text.len());
-            self.sampled += 1;
-            memory.set(bytes.capacity() + lens.capacity() * size_of::<usize>());
+            memory.set(bytes.capacity() + (lens.capacity() + keys.capacity()) * size_of::<u64>());
         }
-        let bytes_min = if self.is_urgent && !self.is_forced { few } else { many };
+        let (few, many) = samples_bytes(self.is_forced);
+        let bytes_min = if self.urgency == Urgency::Low || self.is_forced { many } else { few };
         self.dictionaries.train_from(&mut state, bytes_min);
-        self.phase = state.phase;
+        (self.phase, self.codec) = (state.phase, state.codec.clone());
+        is_new
     }
 }
 
@@ -321,15 +371,4 @@ impl Drop for Compressor<'_> {
 
 fn samples_bytes(is_forced: bool) -> (usize, usize) {
     if is_forced { FORCED_SAMPLES_BYTES } else { SAMPLES_BYTES }
-}
-
-/// Returns `true` if the middle of `text` has as many distinct bytes as compressed or encrypted
-/// data. Of 128 random bytes, about 101 are distinct.
-fn looks_random(text: &[u8]) -> bool {
-    let len = text.len().min(128);
-    let mut seen = [0u64; 4];
-    for byte in &text[(text.len() - len) / 2..][..len] {
-        seen[usize::from(byte / 64)] |= 1 << (byte % 64);
-    }
-    3 * seen.iter().map(|bits| bits.count_ones() as usize).sum::<usize>() > 2 * len
 }

@@ -2,39 +2,63 @@
 //! `docs/internals/compact-entries.md`.
 //!
 //! ```text
-//!   header │ expiry? │ key │ read time:5 encoding:3 │ shared address:48? │ payload
+//!   header │ expiry? │ key │ read time:5 encoding:3 │ options? │ parts │ payload
+//!   parts = template address:48? │ dictionary address:48? │ earliest field expiry:64?
 //! ```
 //!
+//! The *options* say which parts exist. Only [`Encoding::Fields`] stores them; the other encodings
+//! imply theirs.
+//!
 //! # Invariants
-//! - An entry with a shared address owns one reference to that [`Template`] or [`Dictionary`].
+//! - An entry with an address owns one reference to that [`Template`] or [`Dictionary`].
 
-use std::mem::ManuallyDrop;
-use std::ops::Deref;
+use std::borrow::Cow;
+use std::marker::PhantomData;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use tsubame_base::sys::size_class;
-use tsubame_types::hash::Hash;
+use tsubame_types::codec;
 use tsubame_types::intset::Intset;
 use tsubame_types::list::List;
 use tsubame_types::listpack::{Listpack, Positions};
+use tsubame_types::node_compression::CompressibleNodes;
 use tsubame_types::set::Set;
 use tsubame_types::zset::Zset;
 
-use super::{COMPACT, Entry, FORM, IDLE, INDIRECT, LAYOUT, MARK, ValueRef};
-use crate::keyspace::compact::{Compressor, Dictionary, Template};
+use super::compact_hash::{self, CompactHash};
+use super::{COMPACT, Entry, FORM, IDLE, INDIRECT, LAYOUT, MARK, OBJECT, TEXT, ValueRef};
+use crate::keyspace::compact::{Attempt, Compressor, Dictionary, Template};
 use crate::keyspace::obj::{Obj, ObjType, WrongType};
 
 const ENCODING_BITS: u32 = 3;
 const ADDRESS_BYTES: usize = 6;
 
 /// A larger collection would gain little, and take long to expand.
-const COLLECTION_BYTES_MAX: usize = 512;
-/// The same for a hash that shares its field names.
-const TEMPLATE_HASH_BYTES_MAX: usize = 4096;
+pub(super) const COLLECTION_BYTES_MAX: usize = 512;
+
+/// The lengths of the strings that are compressed. A longer one would delay each read of it.
+const STRING_LENS: Range<usize> = 64..64 << 10;
+
+/// About the memory that a collection saves by moving into its entry.
+pub(super) const OBJECT_BYTES: usize = 48;
+
+/// The options.
+const HAS_TEMPLATE: u8 = 1;
+const HAS_DICTIONARY: u8 = 2;
+const HAS_FIELD_EXPIRY: u8 = 4;
+/// The fields of a hash do not all expire at the earliest time.
+pub(super) const HAS_EXPIRY_OFFSETS: u8 = 8;
+/// The hash expands to a table.
+pub(super) const IS_TABLE: u8 = 16;
+/// The payload of a hash is uncompressed, and should be compressed.
+pub(super) const IS_COMPRESSIBLE: u8 = 32;
+/// An attempt to do that has failed.
+const IS_REJECTED: u8 = 64;
 
 /// The meaning of the payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Encoding {
+pub(super) enum Encoding {
     // These four are stripped listpack entries.
     List,
     Set,
@@ -45,9 +69,11 @@ enum Encoding {
     HashValues,
     /// A string that is compressed with a [`Dictionary`].
     Compressed,
+    /// A hash with any options. See [`compact_hash`].
+    Fields,
 }
 
-const ENCODINGS: [Encoding; 7] = [
+const ENCODINGS: [Encoding; 8] = [
     Encoding::List,
     Encoding::Set,
     Encoding::Zset,
@@ -55,7 +81,23 @@ const ENCODINGS: [Encoding; 7] = [
     Encoding::Intset,
     Encoding::HashValues,
     Encoding::Compressed,
+    Encoding::Fields,
 ];
+
+/// The value of a compact entry.
+#[derive(Clone, Copy)]
+pub(super) struct Parts<'a> {
+    pub(super) encoding: Encoding,
+    /// When an entry is built, the three options for the parts are derived from those.
+    pub(super) options: u8,
+    pub(super) template: Option<Shared<'a, Template>>,
+    pub(super) dictionary: Option<Shared<'a, Dictionary>>,
+    pub(super) field_expiry_ms: Option<u64>,
+    pub(super) payload: &'a [u8],
+}
+
+/// The address of the contents of an `Arc` that lives for 'a.
+pub(super) struct Shared<'a, T>(*const T, PhantomData<&'a T>);
 
 /// Why a collection is made compact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,114 +160,155 @@ impl Entry {
     /// Makes a small collection compact if that saves memory. Returns `true` if it did.
     pub fn compact_collection(&mut self, occasion: Occasion) -> bool {
         let strip = |pack: &Listpack, encoding| (encoding, pack.strip(Positions::All));
-        let mut template = None;
         let encoded = match self.obj().filter(|_| self.is_small_collection()) {
             Some(Obj::List(list)) => list.as_listpack().map(|pack| strip(pack, Encoding::List)),
             Some(Obj::Set(Set::Listpack(pack))) => Some(strip(pack, Encoding::Set)),
             Some(Obj::Set(Set::Intset(ints))) => Some((Encoding::Intset, ints.as_bytes().to_vec())),
             Some(Obj::Zset(zset)) => zset.as_listpack().map(|pack| strip(pack, Encoding::Zset)),
-            Some(Obj::Hash(_))
-                if occasion == Occasion::Created && !Template::is_likely(self.key_bytes()) =>
-            {
-                return false;
-            }
-            Some(Obj::Hash(Hash::Listpack(pack))) => {
-                template = Template::find(&pack.strip(Positions::Even), self.key_bytes());
-                match template {
-                    Some(_) => Some((Encoding::HashValues, pack.strip(Positions::Odd))),
-                    None if occasion == Occasion::Created => return false,
-                    None if pack.bytes() > COLLECTION_BYTES_MAX => None,
-                    None => Some(strip(pack, Encoding::Hash)),
-                }
-            }
-            _ => return false,
+            Some(Obj::Hash(_)) => return self.compact_hash(occasion),
+            _ => None,
         };
-        let prefix_len = 1 + template.as_ref().map_or(0, |_| ADDRESS_BYTES);
-        let is_smaller = |(_, payload): &(_, Vec<u8>)| {
-            occasion == Occasion::Forced
-                || self.allocated_with(prefix_len + payload.len()) < self.allocated_bytes()
-        };
-        let Some((encoding, payload)) = encoded.filter(is_smaller) else {
-            self.set_incompressible(true);
-            return false;
-        };
-        self.replace_encoding(self.compact_copy(encoding, template, &payload));
-        true
+        encoded
+            .is_some_and(|(encoding, it)| self.set_if_smaller(Parts::new(encoding, &it), occasion))
     }
 
-    /// Compresses a string if that saves enough memory. Returns `true` if it did.
-    pub(in crate::keyspace) fn compress(&mut self, compressor: &mut Compressor<'_>) -> bool {
-        let is_smaller =
-            |len| 5 * self.allocated_with(1 + ADDRESS_BYTES + len) <= 4 * self.allocated_bytes();
-        let compressed = self.plain_text().and_then(|text| compressor.compress(text, is_smaller));
-        match compressed {
-            Some(compressed) => self.set_compressed(compressed),
-            None => self.set_incompressible(true),
+    /// Stores a collection in this form, or else marks it. Returns `true` if it did the former.
+    pub(super) fn set_if_smaller(&mut self, parts: Parts<'_>, occasion: Occasion) -> bool {
+        let is_smaller = occasion == Occasion::Forced
+            || parts.options & IS_COMPRESSIBLE != 0
+            || self.allocated_with(parts.len()) < self.allocated_bytes();
+        match is_smaller {
+            true => self.replace_encoding(self.compact_copy(parts)),
+            false => self.set_incompressible(true),
         }
-        compressed.is_some()
+        is_smaller
     }
 
-    /// Moves a compressed string to the current dictionary, unless it would grow by more than its
+    /// Compresses a string or a compact hash if that saves a fifth of the entry.
+    pub(in crate::keyspace) fn compress(&mut self, compressor: &mut Compressor<'_>) -> Attempt {
+        let compress = |parts: Parts<'_>| {
+            let overhead = parts.len() - parts.payload.len() + ADDRESS_BYTES;
+            let is_smaller =
+                |len| 5 * self.allocated_with(overhead + len) <= 4 * self.allocated_bytes();
+            let compressed = compressor.compress((self.key_bytes(), parts.payload), is_smaller)?;
+            Ok(self.compact_copy(parts.compressed(compressed)))
+        };
+        match self.uncompressed_parts().ok_or(Attempt::Rejected).and_then(compress) {
+            Ok(copy) => {
+                self.replace_encoding(copy);
+                Attempt::Compacted
+            }
+            Err(attempt) => {
+                self.set_incompressible(attempt == Attempt::Rejected);
+                attempt
+            }
+        }
+    }
+
+    /// Moves a compressed value to the current dictionary, unless it would grow by more than its
     /// share of the old one. Returns `true` if it did.
     pub(in crate::keyspace) fn recompress(&mut self, compressor: &mut Compressor<'_>) -> bool {
-        let (Some(old), plain) = (self.dictionary(), self.expanded()) else { return false };
-        let len_max = self.payload().len() + old.start_move();
-        let compressed = plain.plain_text().and_then(|text| compressor.recompress(text, len_max));
-        drop(plain);
-        compressed.map(|compressed| self.set_compressed(compressed)).is_some()
+        let parts = self.parts();
+        let Some(old) = parts.dictionary else { return false };
+        let len_max = parts.payload.len() + old.get().start_move();
+        let compressed = compressor.recompress(&parts.text(), len_max);
+        let copy = compressed.map(|it| self.compact_copy(parts.compressed(it)));
+        copy.map(|copy| self.replace_encoding(copy)).is_some()
     }
 
     /// Returns about the size of a compact value when it is expanded, and exactly that of a string.
     pub fn expanded_len(&self) -> Option<usize> {
-        let payload = self.is_compact().then(|| self.payload())?;
-        Some(match self.encoding() {
-            Encoding::Compressed => Dictionary::original_len(payload),
-            Encoding::HashValues => {
-                // SAFETY: this encoding refers to a template.
-                payload.len() + unsafe { self.shared::<Template>() }.names().len()
+        let Parts { template, dictionary, payload, .. } =
+            self.is_compact().then(|| self.parts())?;
+        let len = if dictionary.is_some() { codec::original_len(payload) } else { payload.len() };
+        Some(len + template.map_or(0, |it| it.get().names().len()))
+    }
+
+    /// Returns about the most memory that compaction could still free, in bytes. It is 0 if and only
+    /// if there is nothing to try. Takes constant time.
+    #[inline]
+    pub(in crate::keyspace) fn pending_bytes(&self) -> usize {
+        match self.flags() & FORM {
+            TEXT => pending_string_bytes(self.value_span().1),
+            OBJECT => self.pending_object_bytes(),
+            COMPACT
+                if self.stored_options() & (IS_COMPRESSIBLE | IS_REJECTED) == IS_COMPRESSIBLE =>
+            {
+                self.value_span().1
             }
-            _ => payload.len(),
-        })
+            _ => 0,
+        }
+    }
+
+    fn pending_object_bytes(&self) -> usize {
+        // At most half of a listpack is backlens.
+        let of_len = |len| if len <= COLLECTION_BYTES_MAX { OBJECT_BYTES + len / 2 } else { 0 };
+        let bytes = match self.obj() {
+            Some(Obj::Raw(text)) => pending_string_bytes(text.len()),
+            Some(Obj::Long(text)) => pending_string_bytes(text.len()),
+            Some(Obj::Hash(hash)) => compact_hash::pending_bytes(hash),
+            Some(Obj::Set(Set::Listpack(pack))) => of_len(pack.bytes()),
+            Some(Obj::Set(Set::Intset(ints))) => of_len(ints.as_bytes().len()),
+            Some(Obj::Zset(zset)) => zset.as_listpack().map_or(0, |pack| of_len(pack.bytes())),
+            Some(Obj::List(list)) => match list.as_listpack() {
+                Some(pack) => of_len(pack.bytes()),
+                None => return list.pending_bytes(),
+            },
+            Some(Obj::Stream(stream)) => return stream.entries.pending_bytes(),
+            _ => 0,
+        };
+        if self.has_short_key() { bytes } else { 0 }
     }
 
     /// Returns `true` if [`Entry::compact_collection`] applies to the value.
     pub(in crate::keyspace) fn is_small_collection(&self) -> bool {
-        let is_small = |pack: &Listpack| pack.bytes() <= COLLECTION_BYTES_MAX;
-        self.has_short_key()
-            && match self.obj() {
-                Some(Obj::List(list)) => list.as_listpack().is_some_and(is_small),
-                Some(Obj::Set(Set::Listpack(pack))) => is_small(pack),
-                Some(Obj::Set(Set::Intset(ints))) => ints.as_bytes().len() <= COLLECTION_BYTES_MAX,
-                Some(Obj::Zset(zset)) => zset.as_listpack().is_some_and(is_small),
-                Some(Obj::Hash(Hash::Listpack(pack))) => pack.bytes() <= TEMPLATE_HASH_BYTES_MAX,
-                _ => false,
-            }
+        let is_flat = |obj: &Obj| obj.kind() != ObjType::String && obj.tiered_nodes().is_none();
+        self.obj().is_some_and(is_flat) && self.pending_object_bytes() > 0
     }
 
-    /// Returns the bytes of a string that is in memory, uncompressed and not an integer, if its key
-    /// is short enough for a compact entry.
-    #[inline]
-    pub(in crate::keyspace) fn plain_text(&self) -> Option<&[u8]> {
-        match (self.flags() & LAYOUT != INDIRECT && self.has_short_key()).then(|| self.value())? {
-            ValueRef::Bytes(text) => Some(text),
-            ValueRef::Int(_) | ValueRef::Obj(_) => None,
+    /// Returns the nodes of a stream or a long list.
+    pub(in crate::keyspace) fn compressible_nodes(&mut self) -> Option<&mut dyn CompressibleNodes> {
+        let obj = self.obj_mut_unchanged().filter(|it| matches!(it, Obj::List(_) | Obj::Stream(_)));
+        obj?.tiered_nodes_mut()?.as_compressible()
+    }
+
+    /// Returns what [`Entry::compress`] applies to.
+    fn uncompressed_parts(&self) -> Option<Parts<'_>> {
+        if self.is_compact() {
+            return Some(self.parts()).filter(|parts| parts.options & IS_COMPRESSIBLE != 0);
+        }
+        match (!self.is_stub() && self.has_short_key()).then(|| self.value())? {
+            // `PFCOUNT` writes to a HyperLogLog, which would expand it whatever the memory in use.
+            ValueRef::Bytes(text) if text.starts_with(b"HYLL") => None,
+            ValueRef::Bytes(text) if (1..STRING_LENS.end).contains(&text.len()) => {
+                Some(Parts::new(Encoding::Compressed, text))
+            }
+            _ => None,
         }
     }
 
-    /// Returns `true` for a compressed string that should move to the current dictionary.
+    /// Returns `true` for a compressed value that should move to the current dictionary.
     pub(in crate::keyspace) fn has_obsolete_dictionary(&self) -> bool {
-        self.dictionary().is_some_and(|dictionary| dictionary.is_obsolete())
+        self.is_compact() && self.parts().dictionary.is_some_and(|it| it.get().is_obsolete())
     }
 
-    /// Returns `true` if an attempt to make the current value compact has failed.
-    #[inline]
-    pub(in crate::keyspace) fn is_incompressible(&self) -> bool {
-        self.flags() & MARK != 0 && !self.is_stub()
-    }
-
+    /// Records whether an attempt to make the current value smaller has failed.
     pub(in crate::keyspace) fn set_incompressible(&mut self, is_incompressible: bool) {
+        let with = |bits: u8, bit: u8| bits & !bit | if is_incompressible { bit } else { 0 };
         if self.flags() & LAYOUT != INDIRECT {
-            self.set_flags(self.flags() & !MARK | if is_incompressible { MARK } else { 0 });
+            self.set_flags(with(self.flags(), MARK));
+        } else if self.is_compact() && self.encoding() == Encoding::Fields {
+            self.embedded_value_mut()[1] = with(self.stored_options(), IS_REJECTED);
+        }
+    }
+
+    /// Returns a lower bound for the expiry times of the fields, if the value is a hash with any.
+    #[inline]
+    pub(in crate::keyspace) fn min_field_expiry_ms(&self) -> Option<u64> {
+        match self.obj() {
+            Some(Obj::Hash(hash)) => hash.min_expiry_ms(),
+            _ if self.is_compact() && self.stored_options() != 0 => self.parts().field_expiry_ms,
+            _ => None,
         }
     }
 
@@ -239,7 +322,7 @@ impl Entry {
 
     /// Returns the memory of the entry and its value, which must be small.
     pub(in crate::keyspace) fn allocated_bytes(&self) -> usize {
-        size_class(self.size()) + self.obj().map_or(0, |obj| size_class(obj.heap_bytes(1)))
+        size_class(self.size()) + self.obj().map_or(0, |obj| size_class(obj.heap_bytes(0)))
     }
 
     /// Replaces the entry with one that has the same key, expiry time and value.
@@ -253,26 +336,23 @@ impl Entry {
     /// Returns a copy of a compact entry whose value is accessible.
     #[inline(never)]
     pub fn expanded_copy(&self) -> Entry {
-        let (key, expiry, payload) = (self.key_bytes(), self.expires_at_ms(), self.payload());
+        let (key, expiry, parts) = (self.key_bytes(), self.expires_at_ms(), self.parts());
+        let payload = parts.payload;
         let pack = || Listpack::from_stripped(payload);
         let object = |obj| Self::object(key, obj, expiry);
         let mut copy = match self.encoding() {
             Encoding::List => object(Obj::List(List::from_listpack(pack()))),
             Encoding::Set => object(Obj::Set(Set::Listpack(pack()))),
             Encoding::Zset => object(Obj::Zset(Zset::from_listpack(pack()))),
-            Encoding::Hash => object(Obj::Hash(Hash::Listpack(pack()))),
             Encoding::Intset => {
                 object(Obj::Set(Set::Intset(Intset::from_bytes(payload).expect("it was valid"))))
             }
-            Encoding::HashValues => {
-                // SAFETY: this encoding refers to a template.
-                let template = unsafe { self.shared::<Template>() };
-                let pack = Listpack::from_stripped_pairs(template.names(), payload);
-                object(Obj::Hash(Hash::Listpack(pack)))
+            Encoding::Hash | Encoding::HashValues | Encoding::Fields => {
+                object(Obj::Hash(CompactHash::new(parts).expand()))
             }
             Encoding::Compressed => {
-                let dictionary = self.dictionary().expect("the value is compressed");
-                let len = Dictionary::original_len(payload);
+                let dictionary = parts.dictionary.expect("the value is compressed").get();
+                let len = codec::original_len(payload);
                 Self::text_with(key, len, expiry, |text| dictionary.decompress(payload, text))
             }
         };
@@ -286,7 +366,7 @@ impl Entry {
             Encoding::List => ObjType::List,
             Encoding::Set | Encoding::Intset => ObjType::Set,
             Encoding::Zset => ObjType::Zset,
-            Encoding::Hash | Encoding::HashValues => ObjType::Hash,
+            Encoding::Hash | Encoding::HashValues | Encoding::Fields => ObjType::Hash,
             Encoding::Compressed => ObjType::String,
         }
     }
@@ -298,48 +378,46 @@ impl Entry {
         }
         let mut copy = Self::embedded(key, self.embedded_value().len(), COMPACT, expiry);
         copy.embedded_value_mut().copy_from_slice(self.embedded_value());
-        if let Some(dictionary) = self.dictionary() {
-            dictionary.add_value(self.payload());
-            std::mem::forget(Arc::clone(&dictionary));
-        } else if self.encoding() == Encoding::HashValues {
-            // SAFETY: this encoding refers to a template.
-            std::mem::forget(Arc::clone(&*unsafe { self.shared::<Template>() }));
-        }
+        self.parts().retain();
         if self.is_raw_encoded() {
             copy.set_raw_encoded();
         }
         copy
     }
 
-    /// Drops the reference that the entry owns, if any. The entry must not be used afterwards.
+    /// Drops the references that the entry owns. The entry must not be used afterwards.
     pub(super) fn release_shared(&mut self) {
-        if let Some(dictionary) = self.dictionary() {
-            dictionary.remove_value(self.payload());
-            drop(ManuallyDrop::into_inner(dictionary));
-        } else if self.encoding() == Encoding::HashValues {
-            // SAFETY: this encoding refers to a template.
-            drop(ManuallyDrop::into_inner(unsafe { self.shared::<Template>() }));
+        let Parts { encoding, template, dictionary, payload, .. } = self.parts();
+        if let Some(dictionary) = dictionary {
+            dictionary.get().count(-1, payload, encoding == Encoding::Fields);
+            // SAFETY: the entry owns this reference, and does not use it again.
+            unsafe { Arc::decrement_strong_count(dictionary.0) };
+        }
+        if let Some(template) = template {
+            // SAFETY: as above.
+            unsafe { Arc::decrement_strong_count(template.0) };
         }
     }
 
-    fn set_compressed(&mut self, (dictionary, payload): (&Arc<Dictionary>, &[u8])) {
-        dictionary.add_value(payload);
-        let shared = Some(dictionary.clone());
-        self.replace_encoding(self.compact_copy(Encoding::Compressed, shared, payload));
-    }
-
-    /// Returns a compact entry with the same key and expiry time, which takes over `shared`.
-    fn compact_copy<T>(&self, encoding: Encoding, shared: Option<Arc<T>>, payload: &[u8]) -> Self {
-        let address = shared.map(|it| Arc::into_raw(it).expose_provenance().to_le_bytes());
-        let (address, unused) =
-            address.as_ref().map_or_else(Default::default, |bytes| bytes.split_at(ADDRESS_BYTES));
-        assert!(unused.iter().all(|byte| *byte == 0), "heap addresses must fit in 48 bits");
-        let len = 1 + address.len() + payload.len();
-        let mut entry = Self::embedded(self.key_bytes(), len, COMPACT, self.expires_at_ms());
-        let (head, rest) = entry.embedded_value_mut().split_at_mut(1 + address.len());
-        head[0] = encoding as u8;
-        head[1..].copy_from_slice(address);
-        rest.copy_from_slice(payload);
+    /// Returns a compact entry with the same key and expiry time.
+    fn compact_copy(&self, parts: Parts<'_>) -> Self {
+        let mut entry =
+            Self::embedded(self.key_bytes(), parts.len(), COMPACT, self.expires_at_ms());
+        let mut rest = entry.embedded_value_mut();
+        let mut write = |bytes: &[u8]| {
+            rest.split_off_mut(..bytes.len()).expect("the parts add up").copy_from_slice(bytes);
+        };
+        write(&[parts.encoding as u8]);
+        let options = parts.all_options();
+        match parts.encoding {
+            Encoding::Fields => write(&[options]),
+            encoding => assert_eq!(options, encoding.implied_options()),
+        }
+        parts.template.inspect(|it| write(&it.to_bytes()));
+        parts.dictionary.inspect(|it| write(&it.to_bytes()));
+        parts.field_expiry_ms.inspect(|it| write(&it.to_le_bytes()));
+        write(parts.payload);
+        parts.retain();
         entry
     }
 
@@ -348,36 +426,142 @@ impl Entry {
         size_class(super::embedded_size(self.key_span().1, len, self.flags()))
     }
 
-    /// Returns the dictionary of a compressed string. It must not outlive the entry.
-    fn dictionary(&self) -> Option<ManuallyDrop<Arc<Dictionary>>> {
-        let is_compressed = self.is_compact() && self.encoding() == Encoding::Compressed;
-        // SAFETY: this encoding refers to a dictionary.
-        is_compressed.then(|| unsafe { self.shared() })
-    }
-
     fn has_short_key(&self) -> bool {
         self.key_span().1 <= usize::from(u8::MAX)
     }
 
+    #[inline]
     fn encoding(&self) -> Encoding {
         debug_assert!(self.is_compact());
         ENCODINGS[usize::from(self.embedded_value()[0]) % (1 << ENCODING_BITS)]
     }
 
-    fn payload(&self) -> &[u8] {
-        let is_shared = matches!(self.encoding(), Encoding::HashValues | Encoding::Compressed);
-        &self.embedded_value()[1 + if is_shared { ADDRESS_BYTES } else { 0 }..]
+    #[inline]
+    fn stored_options(&self) -> u8 {
+        if self.encoding() == Encoding::Fields { self.embedded_value()[1] } else { 0 }
     }
 
-    /// Returns the reference that the entry owns. It must not outlive the entry.
-    ///
-    /// # Safety
-    /// The encoding must refer to a `T`.
-    unsafe fn shared<T>(&self) -> ManuallyDrop<Arc<T>> {
-        let mut address = [0; size_of::<usize>()];
-        address[..ADDRESS_BYTES].copy_from_slice(&self.embedded_value()[1..=ADDRESS_BYTES]);
-        let pointer = std::ptr::with_exposed_provenance(usize::from_le_bytes(address));
-        // SAFETY: the address came from `Arc::into_raw`, and the entry still owns that reference.
-        ManuallyDrop::new(unsafe { Arc::from_raw(pointer) })
+    #[inline]
+    pub(super) fn parts(&self) -> Parts<'_> {
+        assert!(self.is_compact());
+        let encoding = self.encoding();
+        let options = self.stored_options() | encoding.implied_options();
+        let mut rest = &self.embedded_value()[1 + usize::from(encoding == Encoding::Fields)..];
+        let mut read = |option: u8, len: usize| {
+            let (bytes, mut word) =
+                ((options & option != 0).then(|| rest.split_off(..len))??, [0; 8]);
+            word[..len].copy_from_slice(bytes);
+            Some(u64::from_le_bytes(word))
+        };
+        // SAFETY: `compact_copy` has written the address, and the entry owns a reference.
+        let template = read(HAS_TEMPLATE, ADDRESS_BYTES).map(|it| unsafe { Shared::at(it) });
+        // SAFETY: as above.
+        let dictionary = read(HAS_DICTIONARY, ADDRESS_BYTES).map(|it| unsafe { Shared::at(it) });
+        let field_expiry_ms = read(HAS_FIELD_EXPIRY, size_of::<u64>());
+        Parts { encoding, options, template, dictionary, field_expiry_ms, payload: rest }
     }
+}
+
+impl Encoding {
+    fn implied_options(self) -> u8 {
+        match self {
+            Self::HashValues => HAS_TEMPLATE,
+            Self::Compressed => HAS_DICTIONARY,
+            _ => 0,
+        }
+    }
+}
+
+impl<'a> Parts<'a> {
+    fn new(encoding: Encoding, payload: &'a [u8]) -> Self {
+        Self {
+            encoding,
+            options: 0,
+            template: None,
+            dictionary: None,
+            field_expiry_ms: None,
+            payload,
+        }
+    }
+
+    /// Returns the payload without compression.
+    #[inline]
+    pub(super) fn text(self) -> Cow<'a, [u8]> {
+        let Some(dictionary) = self.dictionary else { return self.payload.into() };
+        let mut text = vec![0; codec::original_len(self.payload)];
+        dictionary.get().decompress(self.payload, &mut text);
+        text.into()
+    }
+
+    fn compressed(self, (dictionary, payload): (&'a Arc<Dictionary>, &'a [u8])) -> Self {
+        let options = self.options & !IS_COMPRESSIBLE;
+        Self { options, dictionary: Some(Shared::new(dictionary)), payload, ..self }
+    }
+
+    fn all_options(self) -> u8 {
+        self.options & !(HAS_TEMPLATE | HAS_DICTIONARY | HAS_FIELD_EXPIRY)
+            | self.template.map_or(0, |_| HAS_TEMPLATE)
+            | self.dictionary.map_or(0, |_| HAS_DICTIONARY)
+            | self.field_expiry_ms.map_or(0, |_| HAS_FIELD_EXPIRY)
+    }
+
+    /// Returns the encoded size in bytes.
+    fn len(self) -> usize {
+        1 + usize::from(self.encoding == Encoding::Fields)
+            + self.template.map_or(0, |_| ADDRESS_BYTES)
+            + self.dictionary.map_or(0, |_| ADDRESS_BYTES)
+            + self.field_expiry_ms.map_or(0, |_| size_of::<u64>())
+            + self.payload.len()
+    }
+
+    /// Takes the references for a new entry.
+    fn retain(self) {
+        self.template.inspect(|it| it.retain());
+        if let Some(dictionary) = self.dictionary {
+            dictionary.retain();
+            dictionary.get().count(1, self.payload, self.encoding == Encoding::Fields);
+        }
+    }
+}
+
+impl<'a, T> Shared<'a, T> {
+    pub(super) fn new(arc: &'a Arc<T>) -> Self {
+        Self(Arc::as_ptr(arc), PhantomData)
+    }
+
+    /// # Safety
+    /// `address` must come from [`Shared::to_bytes`] for a `T` that lives for 'a.
+    unsafe fn at(address: u64) -> Self {
+        Self(std::ptr::with_exposed_provenance(address as usize), PhantomData)
+    }
+
+    pub(super) fn get(self) -> &'a T {
+        // SAFETY: the `Arc` lives for 'a.
+        unsafe { &*self.0 }
+    }
+
+    fn retain(self) {
+        // SAFETY: the pointer comes from a live `Arc`.
+        unsafe { Arc::increment_strong_count(self.0) };
+    }
+
+    fn to_bytes(self) -> [u8; ADDRESS_BYTES] {
+        let [address @ .., 0, 0] = (self.0.expose_provenance() as u64).to_le_bytes() else {
+            panic!("heap addresses must fit in 48 bits")
+        };
+        address
+    }
+}
+
+impl<T> Clone for Shared<'_, T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for Shared<'_, T> {}
+
+#[inline]
+fn pending_string_bytes(len: usize) -> usize {
+    if STRING_LENS.contains(&len) { len } else { 0 }
 }

@@ -7,6 +7,7 @@ use std::ptr::NonNull;
 
 use tsubame_types::table::Ref;
 
+use super::compact_hash::{CompactHash, HashRef};
 use super::{Entry, ValueRef};
 use crate::keyspace::obj::{Obj, ObjType, Typed, WrongType};
 use crate::keyspace::str_ref::StrRef;
@@ -121,6 +122,19 @@ impl<'a> KeyRef<'a> {
         self.obj().and_then(T::of).ok_or_else(|| self.entry().wrong_type())
     }
 
+    /// Returns the value if it is a hash, without expanding it.
+    #[inline]
+    pub fn hash(self) -> Result<HashRef<'a>, WrongType> {
+        if self.is_compact() { self.compact_hash() } else { self.typed().map(HashRef::Expanded) }
+    }
+
+    fn compact_hash(self) -> Result<HashRef<'a>, WrongType> {
+        let entry = Some(self.entry()).filter(|it| it.kind() == ObjType::Hash).ok_or(WrongType)?;
+        let hash = HashRef::Compact(CompactHash::new(entry.parts()));
+        // SAFETY: the parts are owned by the entry's allocation, which lives for 'a.
+        Ok(unsafe { mem::transmute::<HashRef<'_>, HashRef<'a>>(hash) })
+    }
+
     /// Returns `true` if the value is on the SSD tier, and therefore cannot be accessed.
     pub fn is_stub(self) -> bool {
         self.entry().is_stub()
@@ -167,6 +181,14 @@ impl<'a> KeyRef<'a> {
     #[inline]
     pub(in crate::keyspace) unsafe fn record_access(self, update: impl FnOnce(u32) -> u32) {
         self.entry().record_access(update);
+    }
+
+    /// Calls [`Entry::record_compact_read`] through a shared reference.
+    ///
+    /// # Safety
+    /// As for [`KeyRef::record_access`].
+    pub(in crate::keyspace) unsafe fn record_compact_read(self, now_ms: u64) -> bool {
+        self.entry().record_compact_read(now_ms)
     }
 
     /// Returns the size of the entry's allocation in bytes.

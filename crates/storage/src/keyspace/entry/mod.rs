@@ -36,6 +36,7 @@
 #![expect(unsafe_code, reason = "manual memory layout")]
 
 mod compact;
+mod compact_hash;
 mod key_ref;
 mod residency;
 #[cfg(test)]
@@ -53,6 +54,7 @@ use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::{Pointer, RefMut, prefetch_line};
 
 pub use self::compact::{Expanded, Occasion};
+pub use self::compact_hash::HashRef;
 pub use self::key_ref::{Expansions, KeyRef};
 pub(super) use self::residency::Residency;
 use super::obj::{Obj, ObjType, Typed, WrongType};

@@ -1,0 +1,211 @@
+//! The compact form of a hash.
+//!
+//! The payload has these stripped listpack entries for each field, and may then be compressed:
+//!
+//! ```text
+//! name, unless there is a template │ value │ expiry offset, if the fields differ in that
+//! ```
+//!
+//! An offset is in milliseconds from the earliest expiry time, or -1 for a field without one. A
+//! listpack keeps its order. A table has none, so its fields are sorted to find their template.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use tsubame_types::hash::{FieldTable, Hash};
+use tsubame_types::listpack::{Builder, Listpack, Needle, Positions, Stripped, Value};
+use tsubame_types::snapshot::IncrementalSnapshot;
+use tsubame_types::table::prefetch_line;
+
+use super::compact::{
+    COLLECTION_BYTES_MAX, Encoding, HAS_EXPIRY_OFFSETS, IS_COMPRESSIBLE, IS_TABLE, OBJECT_BYTES,
+    Parts, Shared,
+};
+use super::{Entry, Occasion};
+use crate::keyspace::compact::Template;
+use crate::keyspace::obj::Obj;
+
+/// A larger hash would take long to expand.
+const LISTPACK_BYTES_MAX: usize = 4096;
+const TABLE_BYTES_MAX: usize = 32 << 10;
+const TABLE_FIELDS_MAX: usize = 128;
+
+/// About the memory of a table besides its fields, in all and for each field.
+const TABLE_OVERHEAD_BYTES: (usize, usize) = (160, 16);
+
+/// A hash with a longer value, or with field TTLs, is compressed. In other hashes, reading one field
+/// must stay cheap. This depends on the contents, because a restart can change the encoding.
+const SHORT_VALUE_BYTES_MAX: usize = 64;
+
+/// A hash in either form, for commands that read single fields.
+pub enum HashRef<'a> {
+    Expanded(&'a Hash),
+    Compact(CompactHash<'a>),
+}
+
+/// A compact hash without compression.
+pub struct CompactHash<'a> {
+    parts: Parts<'a>,
+    text: Cow<'a, [u8]>,
+}
+
+/// A hash that is about to become compact.
+struct Encoded {
+    options: u8,
+    template: Option<Arc<Template>>,
+    field_expiry_ms: Option<u64>,
+    payload: Vec<u8>,
+}
+
+impl HashRef<'_> {
+    /// Returns the value of a field that has not expired at `now_ms`.
+    #[inline]
+    pub fn get(&self, name: &[u8], now_ms: u64) -> Option<Value<'_>> {
+        match self {
+            Self::Expanded(hash) => hash.get(name, now_ms),
+            Self::Compact(hash) => hash.get(name, now_ms),
+        }
+    }
+}
+
+impl<'a> CompactHash<'a> {
+    pub(super) fn new(parts: Parts<'a>) -> Self {
+        Self { parts, text: parts.text() }
+    }
+
+    pub(super) fn expand(&self) -> Hash {
+        if self.parts.options & IS_TABLE == 0 {
+            self.prefetch();
+            return Hash::Listpack(match self.names() {
+                Some(names) => Listpack::from_stripped_pairs(names.0, &self.text),
+                None => Listpack::from_stripped(&self.text),
+            });
+        }
+        let (mut table, mut digits) = (Box::<FieldTable>::default(), [itoa::Buffer::new(); 2]);
+        let [name_digits, value_digits] = &mut digits;
+        for (name, value, expiry) in self.fields() {
+            table.push(name.bytes(name_digits), value.bytes(value_digits), expiry);
+        }
+        Hash::Table(table)
+    }
+
+    fn get(&self, name: &[u8], now_ms: u64) -> Option<Value<'_>> {
+        let needle = Needle::new(name);
+        self.prefetch();
+        if let (Some(mut names), None) = (self.names(), self.parts.field_expiry_ms) {
+            return Stripped(&self.text).nth(names.position(|it| needle.matches(it))?);
+        }
+        let (_, value, expiry) = self.fields().find(|field| needle.matches(field.0))?;
+        expiry.is_none_or(|at| at > now_ms).then_some(value)
+    }
+
+    /// An idle value is not in the CPU's cache, and each entry leads to the next.
+    fn prefetch(&self) {
+        self.text.chunks(64).for_each(|line| prefetch_line(line.as_ptr()));
+    }
+
+    fn names(&self) -> Option<Stripped<'a>> {
+        self.parts.template.map(|template| Stripped(template.get().names()))
+    }
+
+    fn fields(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, Option<u64>)> {
+        let (mut names, mut items) = (self.names(), Stripped(&self.text));
+        let Parts { options, field_expiry_ms, .. } = self.parts;
+        std::iter::from_fn(move || {
+            let (name, value) = (names.as_mut().unwrap_or(&mut items).next()?, items.next()?);
+            let offset = match (options & HAS_EXPIRY_OFFSETS != 0).then(|| items.next()) {
+                Some(Some(Value::Int(offset))) => u64::try_from(offset).ok(),
+                _ => Some(0),
+            };
+            Some((name, value, field_expiry_ms.zip(offset).map(|(first, offset)| first + offset)))
+        })
+    }
+}
+
+impl Entry {
+    /// Implements [`Entry::compact_collection`] for a hash.
+    pub(super) fn compact_hash(&mut self, occasion: Occasion) -> bool {
+        let (Some(Obj::Hash(hash)), key) = (self.obj(), self.key_bytes()) else { return false };
+        let is_new = occasion == Occasion::Created;
+        let encoded = match hash {
+            Hash::Listpack(_) if is_new && !Template::is_likely(key) => None,
+            Hash::Listpack(pack) => Encoded::from_listpack(pack, key, is_new),
+            // The end of the transaction or the snapshot makes it pending again.
+            Hash::Table(_) if is_new || hash.is_recording() || hash.snapshot_sink().is_some() => {
+                None
+            }
+            Hash::Table(table) => Encoded::from_table(table, key),
+        };
+        let Some(Encoded { options, template, field_expiry_ms, payload }) = encoded else {
+            self.set_incompressible(!is_new);
+            return false;
+        };
+        let (template, payload) = (template.as_ref().map(Shared::new), &payload[..]);
+        let encoding = match (options, template) {
+            (0, None) => Encoding::Hash,
+            (0, Some(_)) => Encoding::HashValues,
+            _ => Encoding::Fields,
+        };
+        let parts =
+            Parts { encoding, options, template, dictionary: None, field_expiry_ms, payload };
+        self.set_if_smaller(parts, occasion)
+    }
+}
+
+impl Encoded {
+    fn from_listpack(pack: &Listpack, key: &[u8], needs_template: bool) -> Option<Self> {
+        let template = Template::find(&pack.strip(Positions::Even), key);
+        if template.is_none() && needs_template {
+            return None;
+        }
+        let payload = pack.strip(if template.is_some() { Positions::Odd } else { Positions::All });
+        let is_long = |it| matches!(it, Value::Str(text) if text.len() > SHORT_VALUE_BYTES_MAX);
+        let options = if Stripped(&payload).any(is_long) { IS_COMPRESSIBLE } else { 0 };
+        (template.is_some() || options != 0 || pack.bytes() <= COLLECTION_BYTES_MAX)
+            .then_some(Self { options, template, field_expiry_ms: None, payload })
+    }
+
+    fn from_table(table: &FieldTable, key: &[u8]) -> Option<Self> {
+        let mut fields =
+            Vec::from_iter(table.table().iter().map(|it| (it.pair(), it.expires_at_ms())));
+        fields.sort_unstable_by_key(|((name, _), _)| *name);
+        let names = Listpack::from_iter(fields.iter().map(|((name, _), _)| name));
+        let template = Template::find(&names.strip(Positions::All), key);
+        let field_expiry_ms = fields.iter().filter_map(|(_, expiry)| *expiry).min();
+        let has_offsets = fields.iter().any(|(_, expiry)| *expiry != field_expiry_ms);
+        let mut options = IS_TABLE | if has_offsets { HAS_EXPIRY_OFFSETS } else { 0 };
+        let mut items = Builder::with_capacity(2 * table.field_bytes());
+        for ((name, value), expiry) in fields {
+            if template.is_none() {
+                items.push(name);
+            }
+            items.push(value);
+            if has_offsets {
+                let offset =
+                    expiry.zip(field_expiry_ms).map(|(at, first)| i64::try_from(at - first));
+                items.push_int(offset.unwrap_or(Ok(-1)).ok()?);
+            }
+            let is_volatile = field_expiry_ms.is_some();
+            if SHORT_VALUE_BYTES_MAX < if is_volatile { items.bytes() } else { value.len() } {
+                options |= IS_COMPRESSIBLE;
+            }
+        }
+        let payload = items.finish().strip(Positions::All);
+        Some(Self { options, template, field_expiry_ms, payload })
+    }
+}
+
+/// See [`Entry::pending_bytes`].
+#[inline]
+pub(super) fn pending_bytes(hash: &Hash) -> usize {
+    match hash {
+        Hash::Listpack(pack) if pack.bytes() <= LISTPACK_BYTES_MAX => OBJECT_BYTES + pack.bytes(),
+        Hash::Table(table) => match (table.table().len(), table.field_bytes()) {
+            (len @ 1..=TABLE_FIELDS_MAX, bytes @ ..=TABLE_BYTES_MAX) => {
+                TABLE_OVERHEAD_BYTES.0 + len * TABLE_OVERHEAD_BYTES.1 + bytes
+            }
+            _ => 0,
+        },
+        Hash::Listpack(_) => 0,
+    }
+}
