@@ -105,7 +105,7 @@ fn restore_writes_nothing_if_one_primary_is_too_small() {
     }
     // The two nodes together would have room.
     let nodes = [(); 2].map(|()| start_cluster_node());
-    nodes.iter().for_each(|node| ok(node, "CONFIG SET maxmemory 8mb"));
+    nodes.iter().for_each(|node| ok(node, "CONFIG SET string-compression no maxmemory 8mb"));
     form_cluster(&nodes.each_ref());
     let file = source.dir().join("dump.rdb");
     storage

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::rdb_file::{Entry, Key, LARGE_BYTES, LargeValues, Piece, RdbFile};
 use crate::common::commands::{run_commands, take_command};
-use crate::common::{Deployment, Error, Report, Result, Session};
+use crate::common::{CompressionEstimate, Deployment, Error, Report, Result, Session, compresses};
 use crate::import::indexes::check_timers;
 
 /// A batch is sent when it reaches either limit.
@@ -49,6 +49,7 @@ pub(super) struct Contents {
     /// The size of the serialized values.
     value_bytes: u64,
     space_by_slot: BTreeMap<u16, Space>,
+    compression: CompressionEstimate,
     /// The commands in the pieces, each with the first key that needs it.
     commands: BTreeMap<Vec<u8>, Vec<u8>>,
     /// One item for each file.
@@ -184,7 +185,11 @@ impl Contents {
                 while let Some(mut args) = take_command(&mut rest) {
                     self.record_request(&name, args[2..].iter().map(Vec::len).sum());
                     if !piece.is_module {
-                        self.space_of(&name).values += element_bytes_min(&args);
+                        let bytes = element_bytes_min(&args);
+                        self.space_of(&name).values += bytes;
+                        if type_name != "hash" {
+                            self.compression.add(&name, type_name, &args[2..].concat(), bytes);
+                        }
                     } else if args[0] == b"RPUSH" {
                         self.module_bytes += args[2..].iter().map(Vec::len).sum::<usize>() as u64;
                     } else {
@@ -219,6 +224,9 @@ impl Contents {
             Entry::Key(key) => {
                 self.record_key(key.database, &key.name);
                 self.space_of(&key.name).values += key.bytes_min as u64;
+                // The checksum at its end is not stored.
+                let contents = &key.payload[..key.payload.len() - size_of::<u64>()];
+                self.compression.add(&key.name, key.type_name, contents, key.bytes_min as u64);
                 self.record_link(&key.name, key.has_foreign_link);
                 self.record_request(&key.name, key.payload.len());
                 self.record_probe(key);
@@ -315,8 +323,11 @@ impl Target {
         for (node, slots) in self.deployment.primaries.iter().zip(&self.deployment.slots) {
             let memory = node.info("memory").await?.number("maxmemory");
             let device = node.info("tiered").await?.number("tiered_size_bytes");
-            let Space { keys, values, pieces } = contents.space(|slot| slots.contains(slot));
-            // Compression and an archive can hold more. A managed service may not allow CONFIG.
+            let Space { keys, mut values, pieces } = contents.space(|slot| slots.contains(slot));
+            if device == 0 && compresses(node).await {
+                values -= contents.compression.saved_bytes_max(|slot| slots.contains(slot));
+            }
+            // These two settings can hold more. A managed service may not allow CONFIG.
             let is_plain = node.config("list-compress-depth").await.is_ok_and(|it| it == "0")
                 && node.config("ts-archive-url").await.is_ok_and(|it| it.is_empty());
             let all = if is_plain { pieces.max(keys + values) } else { 0 };

@@ -85,6 +85,14 @@ fn check_target(members: &[Member], source: &Member, target: &Member) -> Result<
     }
 }
 
+/// Returns the bytes that `member` has yet to free by compression, if that has worked on its other
+/// values. `NOEVICT` catches an estimate that is too optimistic.
+fn expected_saving(member: &Member) -> f64 {
+    let saved = member.info.number("compression_saved_bytes")
+        + member.info.number("hash_template_saved_bytes");
+    member.info.number("compression_pending_bytes").min(4 * saved) as f64
+}
+
 /// Estimates the final size of each target. A plan that fails halfway would leave it nearly full.
 async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
     if plan.moves.iter().all(|it| data_limit(&members[it.target]).is_none()) {
@@ -95,6 +103,8 @@ async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
         let sizes = weights::slot_sizes(&members[moves[0].source]).await?;
         for Move { source, target, slots } in moves {
             let bytes: f64 = slots.iter().filter_map(|slot| sizes.get(&slot)).sum();
+            let data_bytes = members[*source].info.number("used_memory_dataset").max(1) as f64;
+            let bytes = bytes * (1.0 - expected_saving(&members[*source]) / data_bytes).max(0.0);
             growth[*target] += bytes;
             growth[*source] -= bytes;
         }
@@ -102,8 +112,11 @@ async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
     for (at, member) in members.iter().enumerate().filter(|(at, _)| growth[*at] > 0.0) {
         let Some(limit) = data_limit(member) else { continue };
         // A detached replica deletes its keys before it receives slots.
-        let used = if plan.detached.contains(&at) { "used_memory_startup" } else { "used_memory" };
-        let needed = member.info.number(used) as f64 + growth[at];
+        let needed = growth[at]
+            + match plan.detached.contains(&at) {
+                true => member.info.number("used_memory_startup") as f64,
+                false => member.info.number("used_memory") as f64 - expected_saving(member),
+            };
         if needed > import_memory_max(limit) as f64 {
             return refuse(format!(
                 "{} would need about {:.1} MB, but slots may fill only {:.1} MB of its maxmemory. \

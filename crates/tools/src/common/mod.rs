@@ -3,6 +3,7 @@
 
 mod args;
 pub(crate) mod commands;
+mod compression;
 mod connection;
 mod deployment;
 mod error;
@@ -11,6 +12,7 @@ mod session;
 pub(super) mod topology;
 
 pub(super) use self::args::{CommonArgs, ConnectionArgs};
+pub(super) use self::compression::{CompressionEstimate, compresses};
 pub(super) use self::connection::{
     Connector, Info, Node, RawStream, TlsFiles, password_from_env, tls_settings,
 };

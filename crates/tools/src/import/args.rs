@@ -39,6 +39,10 @@ pub(crate) struct Args {
     /// Continues although some data cannot be copied, or not exactly.
     #[arg(long)]
     pub(super) accept_losses: bool,
+    /// Starts although the keys do not seem to fit in the target's maxmemory. The import still fails
+    /// if the target evicts or refuses a key.
+    #[arg(long)]
+    pub(super) skip_memory_check: bool,
     /// The ACL user on the source.
     #[arg(long, value_name = "NAME", default_value = "default")]
     source_user: String,

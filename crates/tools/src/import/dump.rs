@@ -5,11 +5,12 @@ use std::sync::LazyLock;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::value::Digest;
 use tsubame_storage::keyspace::{Entry, FromConfig, KeyRef};
-use tsubame_storage::rdb::{self, Decoded, Item};
+use tsubame_storage::rdb::{self, Decoded, Encoder, Format, Item};
 use tsubame_types::Limits;
 
 use super::export::Export;
 use super::payloads::{FOOTER_BYTES, Payload};
+use crate::common::CompressionEstimate;
 
 /// A larger value is never decoded as a whole.
 pub(super) const LARGE_BYTES_MIN: usize = 4 << 20;
@@ -72,6 +73,22 @@ impl Dump {
         let is_opaque = payload.is_string() || payload.is_module();
         let form = if is_opaque { Form::Opaque(payload) } else { Form::Large(payload) };
         Some(Self { form, type_name, expires_at_ms: None, memory_bytes: len.max(source_bytes) })
+    }
+
+    /// Adds the value to `estimate`. One that is not decoded as a whole counts as if it would shrink
+    /// to nothing.
+    pub(super) fn add_to(&self, key: &[u8], estimate: &mut CompressionEstimate) {
+        let bytes = self.memory_bytes.saturating_sub((TABLE_BYTES + key.len()) as u64);
+        let contents = match &self.form {
+            Form::Small(payload) => decode_entry(&payload.bytes, key, 0).flatten().and_then(|it| {
+                rdb::dump(&Encoder { format: Format::Redis14, compress: false }, it.value()).ok()
+            }),
+            Form::Large(_) if self.type_name == "hash" => return,
+            Form::Opaque(_) => return,
+            Form::Large(_) | Form::Commands(_) => None,
+        };
+        let contents = contents.as_ref().map_or(&[][..], |it| &it[..it.len() - FOOTER_BYTES]);
+        estimate.add(key, self.type_name, contents, bytes);
     }
 
     /// Returns the length of the longest string that the target must accept for the value.

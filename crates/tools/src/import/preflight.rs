@@ -12,17 +12,19 @@ use super::losses::Losses;
 use super::source::{SourceSide, State, scan};
 use super::{Args, compatibility, functions, indexes};
 use crate::ServerCommands;
-use crate::common::{Deployment, Error, Report, Result};
+use crate::common::{CompressionEstimate, Deployment, Error, Report, Result, compresses};
 
 /// A larger difference between two clocks changes the TTLs too much.
 const CLOCK_SKEW_MAX_MS: i64 = 2000;
 
 /// The keys of the source.
+#[derive(Default)]
 struct Survey {
     /// The number of keys and their memory in bytes, by type.
     types: BTreeMap<&'static str, (u64, u64)>,
     /// The memory in bytes, by slot.
     slots: Vec<u64>,
+    compression: CompressionEstimate,
     /// The number of keys that were read with ordinary commands.
     exported_count: u64,
 }
@@ -71,8 +73,8 @@ pub(super) async fn run(
             Err(error) => return source.check_unchanged().await.and(Err(error)),
         };
         survey.report(report);
-        if let Some(target) = target {
-            problems.extend(survey.check_memory(target).await?);
+        if let Some(target) = target.filter(|_| !args.skip_memory_check) {
+            problems.extend(survey.check_memory(report, target).await?);
         }
         problems.extend(losses.end_preflight());
     }
@@ -145,8 +147,7 @@ async fn check_clocks(
 
 /// Reads all keys.
 async fn survey(report: &Report, side: &SourceSide, losses: &Losses<'_>) -> Result<Survey> {
-    let mut survey =
-        Survey { types: BTreeMap::new(), slots: vec![0; SLOT_COUNT], exported_count: 0 };
+    let mut survey = Survey { slots: vec![0; SLOT_COUNT], ..Survey::default() };
     let progress = report.progress("Checking keys", side.deployment.key_count().await?);
     for number in side.deployment.databases().await? {
         let source = side.database(number).await?;
@@ -161,6 +162,7 @@ async fn survey(report: &Report, side: &SourceSide, losses: &Losses<'_>) -> Resu
                     let (count, bytes) = survey.types.entry(dump.type_name).or_default();
                     (*count, *bytes) = (*count + 1, *bytes + dump.memory_bytes);
                     survey.slots[usize::from(Slot::of(&key.name).get())] += dump.memory_bytes;
+                    dump.add_to(&key.name, &mut survey.compression);
                     survey.exported_count += u64::from(matches!(dump.form, Form::Commands(_)));
                 }
             }
@@ -188,8 +190,8 @@ impl Survey {
         report.set("data", data);
     }
 
-    /// Returns a problem for each primary whose keys would exceed its `maxmemory`.
-    async fn check_memory(&self, target: &Deployment) -> Result<Vec<String>> {
+    /// Returns a problem for each primary whose keys would exceed its `maxmemory` even compressed.
+    async fn check_memory(&self, report: &Report, target: &Deployment) -> Result<Vec<String>> {
         let mut problems = Vec::new();
         for (node, slots) in target.primaries.iter().zip(&target.slots) {
             let info = node.info("memory").await?;
@@ -199,12 +201,18 @@ impl Survey {
             if (1..needed).contains(&limit)
                 && node.info("tiered").await?.number("tiered_enabled") == 0
             {
-                problems.push(format!(
-                    "{} would need about {:.1} MB, but its maxmemory is {:.1} MB",
+                let text = format!(
+                    "{} would need about {:.1} MB without compression, but its maxmemory is {:.1} MB",
                     node.address,
                     megabytes(needed),
                     megabytes(limit)
-                ));
+                );
+                let saved = self.compression.saved_bytes_max(|slot| slots.contains(slot));
+                if needed - saved <= limit && compresses(node).await {
+                    report.warn(format!("{text}. The import fails if the keys shrink too little"));
+                } else {
+                    problems.push(format!("{text}. Raise it, or use --skip-memory-check"));
+                }
             }
         }
         Ok(problems)

@@ -94,7 +94,8 @@ fn check_estimates_the_memory_and_changes_nothing() {
 
     let (target, changes) = (Server::start(&[]), info(&source, "rdb_changes_since_last_save"));
     succeeded(check(&format!("{} --follow", address(&target))));
-    write(&target, &["CONFIG SET maxmemory 4000000"]);
+    write(&target, &["CONFIG SET maxmemory 4000000 string-compression no"]);
+    succeeded(check(&format!("{} --skip-memory-check", address(&target))));
     failed(check(&address(&target)), "but its maxmemory is 4.0 MB");
     fail(&target, &source, "", "but its maxmemory is 4.0 MB");
     assert_eq!(call_node(&target, "DBSIZE"), ":0");
