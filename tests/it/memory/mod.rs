@@ -5,6 +5,7 @@ mod compact;
 mod defrag;
 pub(crate) mod eviction;
 mod expiry;
+pub(crate) mod fits_again;
 mod idle_connections;
 pub(crate) mod limits;
 mod long_strings;

@@ -8,6 +8,7 @@ use super::deployment::{
 };
 use super::plan::{Feature, Plan};
 use super::workload;
+use crate::memory::fits_again::{Mixture, run_all};
 use crate::support::{Client, wait_until};
 
 /// The buffers of a synchronization count up to about a megabyte each.
@@ -85,6 +86,23 @@ pub(super) fn check_indexing(plan: &Plan, deployment: &Deployment<'_>) {
     assert_eq!(evicted_keys(port), evicted, "indexing has evicted keys");
     expect_ok(port, "CONFIG SET maxmemory 0");
     router.call(0, command!["FT.DROPINDEX", "words", "DD"]);
+}
+
+/// Writes values that fit only if they are compressed. Nothing may be evicted. They stay for the
+/// checks of the files.
+pub(super) fn check_compression(plan: &Plan, deployment: &Deployment<'_>, rng: &mut StdRng) {
+    if plan.is_tiered() {
+        return;
+    }
+    workload::prefill_cache(plan, &deployment.addresses());
+    let mut router = Router::new(&deployment.addresses());
+    router.call(0, command!["DEL", plan.key(0, "mixed:0")]);
+    let (port, mixture) = (router.owner(0), Mixture::random(rng, &plan.key(0, "mixed:"), 12 << 20));
+    let (evicted, limit) = (evicted_keys(port), (counted_memory(port) + (6 << 20)) / 4 * 5);
+    expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
+    run_all(&mut Client::connect(port).expect("the server runs"), &mixture.writes);
+    assert_eq!(evicted_keys(port), evicted, "compressible values have evicted keys");
+    expect_ok(port, "CONFIG SET maxmemory 0");
 }
 
 /// The workload can fill the device of tiered storage beyond its fill level, which rightly evicts small

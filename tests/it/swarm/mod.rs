@@ -94,6 +94,7 @@ fn run_seed(seed: u64) {
     if plan.has(Feature::Eviction) {
         eviction::check_overwrites(&plan, &deployment, rng);
         eviction::check_indexing(&plan, &deployment);
+        eviction::check_compression(&plan, &deployment, rng);
     }
     search::check_vector_removal(&plan, &deployment, rng);
     search::send_foreign_definitions(&plan, &deployment);
