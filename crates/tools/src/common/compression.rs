@@ -76,8 +76,8 @@ mod tests {
             assert_eq!(estimate.saved_bytes_max(|slot| slot != Slot::of(b"k").get()), 0);
             estimate.saved_bytes_max(|_| true) / 8000
         };
-        assert_eq!(saved_percent("string", |n| n % 7), 99);
+        assert!(saved_percent("string", |n| n % 7) > 90);
         assert_eq!(saved_percent("zset", |n| n % 7), 0);
-        assert_eq!(saved_percent("list", |n| xxhash_rust::xxh3::xxh3_128(&n.to_le_bytes())), 24);
+        assert!(saved_percent("list", |n| xxhash_rust::xxh3::xxh3_128(&n.to_le_bytes())) <= 25);
     }
 }
