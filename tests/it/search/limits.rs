@@ -3,7 +3,7 @@
 use super::{CREATE, count, fill, index_info, is_scanning, keys, query, run, start};
 use crate::support::commands::{assert_replies, call, info};
 use crate::support::lock_holder::{park_with_id, parked_count, read};
-use crate::support::{Client, DEMOTE_ALL, encode, wait_until};
+use crate::support::{Client, DEMOTE_ALL, Server, UNCOMPRESSED, encode, wait_until};
 
 /// Examines every word of the documents of [`fill`], 50,000 times.
 fn slow_query() -> String {
@@ -125,6 +125,12 @@ fn write_rare_words(client: &mut Client, version: usize) {
     assert_eq!(count(client, "*"), 100);
 }
 
+/// For [`settled_bytes`]. On a slow machine the documents become idle, and their samples for a
+/// dictionary would look like the working memory of the indexer.
+fn start_uncompressed(options: &[&str]) -> Server {
+    start(&[UNCOMPRESSED, options].concat())
+}
+
 /// Returns `used_memory` and the size of the index, once the indexer has freed its working memory.
 fn settled_bytes(client: &mut Client) -> (u64, u64) {
     let mut number =
@@ -141,7 +147,7 @@ fn settled_bytes(client: &mut Client) -> (u64, u64) {
 
 #[test]
 fn reported_size_of_an_index_is_what_dropping_it_frees() {
-    let server = start(&[]);
+    let server = start_uncompressed(&[]);
     let client = &mut server.client();
     run(client, &[CREATE]);
     write_rare_words(client, 0);
@@ -154,8 +160,12 @@ fn reported_size_of_an_index_is_what_dropping_it_frees() {
 /// The keys are few, so that all could be evicted before the indexer has seen the first deletion.
 #[test]
 fn eviction_counts_the_share_of_each_key_in_the_index() {
-    let server =
-        start(&["--maxmemory-policy", "allkeys-random", "--maxmemory-eviction-tenacity", "100"]);
+    let server = start_uncompressed(&[
+        "--maxmemory-policy",
+        "allkeys-random",
+        "--maxmemory-eviction-tenacity",
+        "100",
+    ]);
     let client = &mut server.client();
     run(client, &[CREATE]);
     write_rare_words(client, 0);
@@ -173,7 +183,7 @@ fn eviction_counts_the_share_of_each_key_in_the_index() {
 
 #[test]
 fn dropped_index_that_a_query_keeps_causes_no_eviction() {
-    let server = start(&["--maxmemory-policy", "allkeys-random"]);
+    let server = start_uncompressed(&["--maxmemory-policy", "allkeys-random"]);
     let (client, mut reader) = (&mut server.client(), server.client());
     run(client, &[CREATE]);
     write_rare_words(client, 0);
@@ -188,7 +198,7 @@ fn dropped_index_that_a_query_keeps_causes_no_eviction() {
 #[test]
 #[ignore = "slow"]
 fn building_and_the_old_views_of_cursors_cause_no_eviction() {
-    let server = start(&["--maxmemory-policy", "allkeys-lru"]);
+    let server = start_uncompressed(&["--maxmemory-policy", "allkeys-lru"]);
     let client = &mut server.client();
     run(client, &[CREATE]);
     write_rare_words(client, 0);
@@ -249,7 +259,7 @@ fn full_queue_delays_only_the_writers_of_its_index() {
 
 #[test]
 fn index_counts_towards_maxmemory_and_loses_evicted_keys() {
-    let server = start(&["--maxmemory-policy", "allkeys-random"]);
+    let server = start_uncompressed(&["--maxmemory-policy", "allkeys-random"]);
     let client = &mut server.client();
     fill(client, 10_000);
     run(client, &[CREATE]);
