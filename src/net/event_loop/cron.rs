@@ -144,6 +144,9 @@ impl EventLoop {
         } else if self.executor.enter_batch() {
             self.executor.evict_if_needed();
             self.executor.leave_batch();
+        } else {
+            // Spinning would take the CPU from the owner of the barrier.
+            self.executor.eviction.pressure.block();
         }
     }
 
