@@ -87,9 +87,12 @@ struct Shared {
     first_slot: Option<FirstSlot>,
 }
 
+/// Replaces the text of `nodes.conf`, durably if the second argument is `true`.
+pub type SaveFn = Box<dyn FnMut(&str, bool) -> io::Result<()> + Send>;
+
 /// `nodes.conf`, with the serial numbers of the last written and the last fsynced state.
 struct SavedFile {
-    file: NodesFile,
+    save: SaveFn,
     written: u64,
     synced: u64,
 }
@@ -101,7 +104,12 @@ impl SavedFile {
 }
 
 impl ClusterHandle {
-    pub fn new(cluster: Cluster, file: NodesFile, clock: fn() -> Clocks) -> ClusterHandle {
+    pub fn new(cluster: Cluster, mut file: NodesFile, clock: fn() -> Clocks) -> ClusterHandle {
+        Self::with_storage(cluster, Box::new(move |text, fsync| file.save(text, fsync)), clock)
+    }
+
+    /// Like [`Self::new`], for a simulated disk.
+    pub fn with_storage(cluster: Cluster, save: SaveFn, clock: fn() -> Clocks) -> ClusterHandle {
         ClusterHandle {
             map: ArcSwap::from_pointee(SlotMap::from_cluster(&cluster)),
             shared: Mutex::new(Shared {
@@ -112,7 +120,7 @@ impl ClusterHandle {
                 outputs: VecDeque::new(),
                 save_serial: 0,
             }),
-            file: Mutex::new(SavedFile { file, written: 0, synced: 0 }),
+            file: Mutex::new(SavedFile { save, written: 0, synced: 0 }),
             pending_deletion: Arc::default(),
             wake: Notify::new(),
             stopping: AtomicBool::new(false),
@@ -271,7 +279,7 @@ impl ClusterHandle {
 
     /// Like [`Self::with`], for the bus thread. Returns all outputs that are waiting to be
     /// performed.
-    pub(super) fn with_outputs(&self, f: impl FnOnce(&mut Cluster, Millis)) -> VecDeque<Output> {
+    pub fn with_outputs(&self, f: impl FnOnce(&mut Cluster, Millis)) -> VecDeque<Output> {
         self.apply(f);
         let mut shared = self.shared.lock();
         self.set_write_deadline(shared.cluster.writable_until(), (self.clock)().steady);
@@ -401,7 +409,7 @@ impl ClusterHandle {
             }
             (conf.to_text(), shared.save_serial)
         };
-        saved.file.save(&text, fsync)?;
+        (saved.save)(&text, fsync)?;
         saved.written = serial;
         if fsync {
             saved.synced = serial;

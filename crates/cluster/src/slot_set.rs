@@ -99,6 +99,10 @@ impl SlotSet {
         })
     }
 
+    fn from_ranges(ranges: &[(u16, u16)]) -> SlotSet {
+        ranges.iter().flat_map(|(first, last)| *first..=*last).collect()
+    }
+
     /// Returns the maximal inclusive ranges of consecutive slots, in ascending order.
     pub fn ranges(&self) -> Vec<(u16, u16)> {
         let mut ranges: Vec<(u16, u16)> = Vec::new();
@@ -158,7 +162,7 @@ impl<'de> serde::Deserialize<'de> for SlotSet {
         if !is_valid {
             return Err(serde::de::Error::custom("invalid slot ranges"));
         }
-        Ok(ranges.into_iter().flat_map(|(first, last)| first..=last).collect())
+        Ok(Self::from_ranges(&ranges))
     }
 }
 

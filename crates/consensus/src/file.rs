@@ -1,19 +1,19 @@
 //! Small state files that are replaced atomically: a line with a checksum, and a JSON document.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tsubame_base::sys::replace_file_with_mode;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::env;
 
 /// Returns `None` if the file does not exist. Fails if it is damaged.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     let name =
         |error: &dyn std::fmt::Display| io::Error::other(format!("{}: {error}", path.display()));
-    let text = match fs::read_to_string(path) {
+    let text = match env::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         result => result.map_err(|error| name(&error))?,
     };
@@ -25,20 +25,13 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 /// Replaces the file durably. Calls for the same path must not overlap.
 pub(crate) fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let json = serde_json::to_string(value)?;
-    replace_file_with_mode(path, format!("{}\n{json}", header(&json)).as_bytes(), 0o600)
+    env::replace_file(path, &format!("{}\n{json}", header(&json)))
 }
 
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
-}
-
-/// Runs file I/O on another thread, so that heartbeats continue meanwhile.
-pub(crate) async fn in_background<T: Send + 'static>(
-    operation: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    tokio::task::spawn_blocking(operation).await?
 }
 
 fn header(json: &str) -> String {

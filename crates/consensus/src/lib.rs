@@ -6,10 +6,14 @@
 //! - `raft`, `rpc` and `file` replicate, transfer and store the metadata.
 //! - `node` connects them to the server, through [`Consensus`] and [`Host`].
 //!
+//! `env` provides the network, the disk, the clocks and random numbers. The tests simulate them.
+//!
 //! This crate does not know about keys, commands or clients. It sees data only as log offsets.
 
 mod clock;
 mod election;
+#[cfg_attr(test, path = "simulation/env/mod.rs")]
+mod env;
 mod error;
 mod file;
 mod message;
@@ -18,6 +22,8 @@ mod node;
 mod raft;
 mod rpc;
 mod shared;
+#[cfg(test)]
+mod simulation;
 mod stalls;
 mod term;
 #[cfg(test)]

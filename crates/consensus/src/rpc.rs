@@ -3,7 +3,7 @@
 //! The first frame of a connection holds the node IDs of the caller and the callee. Requests and
 //! responses then alternate.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,10 +14,11 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
-use tsubame_cluster::bus::{BusHost, RpcStream};
+use tsubame_cluster::bus::BusHost;
 use tsubame_cluster::{ClusterHandle, NodeId};
 
 use crate::ConsensusError;
+use crate::env::RpcStream;
 use crate::message::{Payload, Request};
 
 const FRAME_BYTES_MAX: usize = 64 << 20;
@@ -32,7 +33,7 @@ pub(crate) struct Transport {
     cluster: Arc<ClusterHandle>,
     bus: Arc<dyn BusHost>,
     source: Option<IpAddr>,
-    idle: Mutex<HashMap<NodeId, Vec<(RpcStream, Instant)>>>,
+    idle: Mutex<BTreeMap<NodeId, Vec<(RpcStream, Instant)>>>,
     has_logged_refusal: AtomicBool,
 }
 

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 
+use crate::env;
+
 /// The limit for the names and values of one section. The metadata is sent and saved as a whole.
 pub const SHARED_BYTES_MAX: usize = 1 << 20;
 
@@ -100,7 +102,7 @@ impl SharedConfig {
             let changed = names.filter(|name| old.get(*name) != new.get(*name));
             changed.map(|name| (name.clone(), new.get(name).cloned())).collect()
         });
-        Some(SharedChange { version: self.version, request: rand::random(), section, differences })
+        Some(SharedChange { version: self.version, request: env::random(), section, differences })
     }
 
     /// Returns `None` if the change has no effect.

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use tsubame_cluster::{NodeId, SlotSet};
 
 use crate::clock::ShardClock;
-use crate::file;
 use crate::message::Origin;
 use crate::metadata::{Candidate, Change, Member, Metadata, Mode, Update};
 use crate::raft::Observation;
 use crate::term::{Link, Term};
+use crate::{env, file};
 
 fn id(name: char) -> NodeId {
     NodeId::parse(&[name as u8; NodeId::LEN]).unwrap()
@@ -290,11 +290,11 @@ fn data_is_replaced_only_by_a_later_state_of_the_same_history() {
 
 #[test]
 fn damaged_file_is_rejected() {
-    let path = std::env::temp_dir().join(format!("tsubame-consensus-{}", std::process::id()));
-    file::write(&path, &cluster()).unwrap();
-    assert_eq!(file::read(&path).unwrap(), Some(cluster()));
-    std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replace("1000", "1001")).unwrap();
-    assert!(file::read::<Metadata>(&path).is_err());
-    std::fs::remove_file(&path).unwrap();
-    assert_eq!(file::read::<Metadata>(&path).unwrap(), None);
+    env::reset(0, 1);
+    let path = std::path::Path::new("file");
+    assert_eq!(file::read::<Metadata>(path).unwrap(), None);
+    file::write(path, &cluster()).unwrap();
+    assert_eq!(file::read(path).unwrap(), Some(cluster()));
+    env::replace_file(path, &env::read_to_string(path).unwrap().replace("1000", "1001")).unwrap();
+    assert!(file::read::<Metadata>(path).is_err());
 }

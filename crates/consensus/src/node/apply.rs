@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::state::{Assignment, Authority};
 use tsubame_cluster::{NodeId, SlotSet};
 
@@ -10,10 +9,12 @@ use super::leader::Topology;
 use super::service::TICK;
 use super::state::State;
 use super::{Consensus, ServerRole};
+use crate::ConsensusError;
 use crate::clock::ShardClock;
+use crate::env;
+use crate::env::monotonic_ms;
 use crate::metadata::{Metadata, Mode};
 use crate::term::Term;
-use crate::{ConsensusError, file};
 
 /// The part of the state that may take effect only while no command is running.
 #[derive(PartialEq)]
@@ -94,7 +95,7 @@ impl Consensus {
             .is_none_or(|it| (it.mode, it.generation) != (metadata.mode, metadata.generation));
         if must_save || self.shared_config().id() != metadata.shared.id() {
             let (this, saved) = (self.clone(), metadata.clone());
-            let saved = file::in_background(move || this.file.lock().save_metadata(me, &saved));
+            let saved = env::in_background(move || this.file.lock().save_metadata(me, &saved));
             // A full disk must not prevent the revocation of a user. `run_saves` tries again.
             saved.await.or_else(|error| if must_save { Err(error) } else { Ok(()) })?;
         }

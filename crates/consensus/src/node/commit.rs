@@ -2,13 +2,13 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::NodeId;
 
 use super::incarnation::Mark;
 use super::state::State;
 use super::{Consensus, Fsync};
 use crate::ConsensusError;
+use crate::env::monotonic_ms;
 use crate::metadata::{Member, Mode};
 
 /// Commands wait for a lease for the node timeout plus this.

@@ -14,6 +14,7 @@ use super::Consensus;
 use super::leader::Topology;
 use super::service::TICK;
 use crate::ConsensusError::{self, NoQuorum};
+use crate::env;
 use crate::file;
 use crate::message::{Payload, Request};
 use crate::metadata::{Change, Member, Metadata};
@@ -168,7 +169,7 @@ impl Consensus {
             return Err(ConsensusError::Conflict);
         }
         let copies_min = copies_min.max(self.options.group.is_none().into());
-        self.start_log(Metadata::new(rand::random(), copies_min, is_initial)).await
+        self.start_log(Metadata::new(env::random(), copies_min, is_initial)).await
     }
 
     /// Starts a Raft log with this node as the only voter. The caller holds `raft_lifecycle`.
@@ -284,7 +285,7 @@ impl Consensus {
         self.stop_voter().await;
         let old = self.raft.lock().store.take();
         old.iter().for_each(Store::close);
-        let id = Member { node: self.state.lock().view.me, incarnation: rand::random() };
+        let id = Member { node: self.state.lock().view.me, incarnation: env::random() };
         let path = file::with_suffix(&self.options.path, ".raft");
         self.start_voter(Store::create(path, id, metadata).await?, 0).await
     }

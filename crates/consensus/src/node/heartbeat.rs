@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use tokio::task::JoinHandle;
-use tsubame_base::sys::{monotonic_ms, system_ms};
 use tsubame_cluster::NodeId;
 
 use super::Consensus;
 use super::state::{Promise, State};
 use crate::ConsensusError;
+use crate::env::{monotonic_ms, system_ms};
 use crate::message::{Heartbeat, Request, Status};
 use crate::metadata::{Metadata, Mode};
 

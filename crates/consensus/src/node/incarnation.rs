@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::NodeId;
 
 use super::service::TICK;
 use super::state::{Candidacy, State};
 use super::{Consensus, Fsync};
 use crate::election::Confirmation;
+use crate::env;
+use crate::env::monotonic_ms;
 use crate::message::Origin;
 use crate::metadata::{Metadata, Mode};
 use crate::{ConsensusError, file};
@@ -158,7 +159,7 @@ impl Consensus {
         state.origin = Some(loaded.origin.clone());
         let is_strong = state.mode() == Mode::Strong;
         state.unconfirmed = (is_strong && kept.is_some()).then(Confirmation::default);
-        state.incarnation = Some(kept.map_or_else(rand::random, |(kept, _)| kept));
+        state.incarnation = Some(kept.map_or_else(env::random, |(kept, _)| kept));
         self.notify();
     }
 
@@ -221,7 +222,7 @@ impl Consensus {
             return Err(ConsensusError::refused("This node has been elected as the primary"));
         }
         check(&state)?;
-        (state.incarnation, state.acked, state.unconfirmed) = (Some(rand::random()), 0, None);
+        (state.incarnation, state.acked, state.unconfirmed) = (Some(env::random()), 0, None);
         Ok(())
     }
 
@@ -276,7 +277,7 @@ impl Consensus {
                 continue;
             }
             let this = self.clone();
-            match file::in_background(move || this.save()).await {
+            match env::in_background(move || this.save()).await {
                 Ok(()) => (saved, has_failed) = (wanted, false),
                 Err(error) => {
                     if !std::mem::replace(&mut has_failed, true) {
@@ -298,7 +299,7 @@ impl Consensus {
                 let dirty = this.synced.lock().take_dirty();
                 dirty.map_or(Ok(()), |file| file.sync_data())
             };
-            if let Err(error) = file::in_background(sync).await {
+            if let Err(error) = env::in_background(sync).await {
                 tracing::debug!("Could not sync the record of the synced offset: {error}");
             }
         }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
-use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::state::Cluster;
 use tsubame_cluster::{NodeId, SLOTS, SlotSet};
 use xxhash_rust::xxh3::xxh3_64;
@@ -17,6 +16,7 @@ use super::group::OPERATION_TIMEOUT;
 use super::service::TICK;
 use super::state::{NodeView, State};
 use crate::ConsensusError;
+use crate::env::monotonic_ms;
 use crate::message::Request;
 use crate::metadata::{Change, Member, Metadata, Mode, Update};
 use crate::raft::Voter;

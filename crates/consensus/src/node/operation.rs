@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{sleep, timeout};
-use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::{NodeId, SlotSet};
 
 use super::Consensus;
@@ -14,6 +13,7 @@ use super::leader::Topology;
 use super::service::TICK;
 use crate::ConsensusError::{self, Conflict, NoQuorum, NotStrong, Refused};
 use crate::clock::ShardClock;
+use crate::env::monotonic_ms;
 use crate::message::{Request, Status};
 use crate::metadata::{Change, Metadata, Mode, Update};
 

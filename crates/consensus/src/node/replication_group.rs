@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::state::FailoverMode;
 use tsubame_cluster::{NodeId, SLOTS};
 
@@ -13,6 +12,7 @@ use super::leader::VOTERS_MIN;
 use super::state::State;
 use super::{Admission, Consensus};
 use crate::ConsensusError::{self, Refused};
+use crate::env::monotonic_ms;
 use crate::message::{GroupStatus, Origin, Request, Status};
 use crate::metadata::{Mode, Shard};
 

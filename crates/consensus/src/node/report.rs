@@ -77,6 +77,12 @@ impl Consensus {
         })
     }
 
+    /// Returns the status that other nodes would see, and whether the voters are being changed.
+    #[cfg(test)]
+    pub(crate) fn inspect(&self) -> (crate::message::Status, bool) {
+        (self.status(&self.state.lock()), self.voter().is_ok_and(|voter| !voter.voters().1))
+    }
+
     fn shard_state(&self, state: &State) -> ShardState {
         let Some(record) = state.record() else { return ShardState::None };
         let has_all_writes = state.member().is_some_and(|me| record.has_all_writes(&me));

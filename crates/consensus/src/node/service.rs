@@ -7,12 +7,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use tsubame_base::sys::{monotonic_ms, system_ms};
 use tsubame_cluster::ClusterHandle;
-use tsubame_cluster::bus::RpcStream;
 
 use super::commit::Gate;
 use super::group::RaftNode;
@@ -24,6 +22,7 @@ use super::synced::SyncedFile;
 use super::{Host, Options};
 use crate::ConsensusError;
 use crate::election::{Context, Election};
+use crate::env::{self, RpcStream, monotonic_ms, system_ms, watch};
 use crate::message::{Request, Status};
 use crate::metadata::{Change, Member, Mode, Update};
 use crate::rpc::{Transport, encode};
@@ -66,17 +65,13 @@ impl Consensus {
         cluster: Arc<ClusterHandle>,
         host: Arc<dyn Host>,
     ) -> io::Result<Arc<Self>> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .thread_stack_size(options.stack_bytes)
-            .enable_all()
-            .build()?;
         let repl = host.repl_state();
         let view = cluster.read(|cluster| View::new(cluster, repl));
         let file = NodeFile::open(&options.path, view.me)?;
         let this = Arc::new(Self {
             gate: Gate::default(),
             transport: Arc::new(Transport::new(cluster.clone(), host.clone(), options.source)),
-            runtime: runtime.handle().clone(),
+            runtime: env::start_runtime(options.stack_bytes)?,
             raft: Mutex::new(RaftNode::open(&options.path, view.me)?),
             raft_lifecycle: tokio::sync::Mutex::default(),
             voter_change: tokio::sync::Mutex::default(),
@@ -94,17 +89,14 @@ impl Consensus {
             this.transport.check_authentication_is_required().map_err(io::Error::other)?;
         }
         this.apply_at_startup();
-        let service = this.clone();
-        std::thread::Builder::new().name("consensus".into()).spawn(move || {
-            runtime.spawn(service.clone().run_apply());
-            runtime.spawn(service.clone().run_saves());
-            runtime.spawn(service.clone().run_synced_file());
-            runtime.spawn(service.clone().run_group());
-            runtime.spawn(service.clone().run_leader());
-            runtime.spawn(service.clone().run_voter_lease());
-            runtime.spawn(service.clone().run_interim_handover());
-            runtime.block_on(service.run_shard());
-        })?;
+        this.spawn(this.clone().run_apply());
+        this.spawn(this.clone().run_saves());
+        this.spawn(this.clone().run_synced_file());
+        this.spawn(this.clone().run_group());
+        this.spawn(this.clone().run_leader());
+        this.spawn(this.clone().run_voter_lease());
+        this.spawn(this.clone().run_interim_handover());
+        this.spawn(this.clone().run_shard());
         Ok(this)
     }
 

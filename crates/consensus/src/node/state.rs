@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tsubame_base::sys::{set_clock_offset, system_ms, unix_ms};
 use tsubame_cluster::NodeId;
 use tsubame_cluster::message::NodeFlags;
 use tsubame_cluster::state::{Cluster, ReplState};
@@ -12,6 +11,8 @@ use super::Admission;
 use super::incarnation::{Mark, NodeFile};
 use crate::clock::ShardClock;
 use crate::election::{Answers, Confirmation, Election};
+use crate::env;
+use crate::env::{set_clock_offset, system_ms, unix_ms};
 use crate::message::{Origin, Status};
 use crate::metadata::{Candidate, Member, Metadata, Mode, Shard};
 use crate::shared::SharedConfig;
@@ -141,7 +142,7 @@ impl State {
         let promise_ms = local.promise_ms_max.max(metadata.as_ref().map_or(0, |it| it.lease_ms));
         Self {
             view,
-            run: rand::random(),
+            run: env::random(),
             incarnation: None,
             unconfirmed: None,
             origin: None,

@@ -4,21 +4,20 @@
 //! A second fsync would double the latency of writes, so the file is synced only once a second. It
 //! is exact after a crash of the process, and a lower bound after a power loss.
 
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tsubame_cluster::TermStart;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::env::{self, RecordFile};
 use crate::file;
 
 pub(super) struct SyncedFile {
     path: PathBuf,
     /// Opened by the first write.
-    file: Option<Arc<File>>,
+    file: Option<Arc<RecordFile>>,
     is_dirty: bool,
 }
 
@@ -30,7 +29,7 @@ impl SyncedFile {
     /// Returns `true` if a log with this replication ID and offset continues the recorded one. A
     /// later ID must be that of a term. Any other comes from a run outside the cluster.
     pub(super) fn is_continued_by(&self, incarnation: u64, (id, offset): &(String, u64)) -> bool {
-        let text = fs::read_to_string(&self.path).unwrap_or_default();
+        let text = env::read_to_string(&self.path).unwrap_or_default();
         let [_, synced_id, synced, _] = text.split(' ').collect::<Vec<_>>()[..] else {
             return false;
         };
@@ -43,16 +42,14 @@ impl SyncedFile {
 
     /// Overwrites the file without an fsync.
     pub(super) fn write(&mut self, incarnation: u64, id: &str, offset: u64) -> io::Result<()> {
-        let open = || {
-            File::options().write(true).create(true).truncate(false).mode(0o600).open(&self.path)
-        };
-        let file = self.file.take().map_or_else(|| open().map(Arc::new), Ok)?;
+        let file =
+            self.file.take().map_or_else(|| RecordFile::open(&self.path).map(Arc::new), Ok)?;
         self.is_dirty = true;
-        self.file.insert(file).write_all_at(line(incarnation, id, offset).as_bytes(), 0)
+        self.file.insert(file).write(&line(incarnation, id, offset))
     }
 
     /// Returns the file if it has been written since the last call. The caller syncs it.
-    pub(super) fn take_dirty(&mut self) -> Option<Arc<File>> {
+    pub(super) fn take_dirty(&mut self) -> Option<Arc<RecordFile>> {
         self.file.clone().filter(|_| std::mem::take(&mut self.is_dirty))
     }
 }

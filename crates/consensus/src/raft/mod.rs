@@ -18,5 +18,6 @@ pub(crate) use voter::Voter;
 use crate::metadata::{Change, Member};
 
 openraft::declare_raft_types!(
-    pub(crate) Types: D = Change, R = bool, NodeId = Member, Node = openraft::EmptyNode
+    pub(crate) Types: D = Change, R = bool, NodeId = Member, Node = openraft::EmptyNode,
+    AsyncRuntime = crate::env::RaftRuntime
 );

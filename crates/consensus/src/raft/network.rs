@@ -6,7 +6,8 @@ use std::time::Duration;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{EmptyNode, EntryPayload, RaftNetworkFactory, RaftNetworkV2};
@@ -45,7 +46,7 @@ impl Payload for RaftRequest {
     }
 }
 
-impl Payload for AppendEntriesResponse<Types> {}
+impl Payload for StreamAppendResult<Types> {}
 impl Payload for SnapshotResponse<Types> {}
 impl Payload for VoteResponse<Types> {}
 
@@ -84,8 +85,9 @@ impl RaftNetworkV2<Types> for Client {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        Ok(self.call(RaftRequest::Append(request)).await?)
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let result: StreamAppendResult<Types> = self.call(RaftRequest::Append(request)).await?;
+        Ok(result.map_err(Into::into))
     }
 
     async fn pre_vote(

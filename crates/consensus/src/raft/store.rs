@@ -8,7 +8,7 @@ use std::io;
 use std::ops::RangeBounds;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
@@ -20,8 +20,10 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::Types;
+use crate::env;
 use crate::file;
 use crate::metadata::{Change, Member, Metadata};
 
@@ -108,13 +110,12 @@ impl Store {
 
     /// Applies `change` to the file, and then to the copy in memory.
     async fn save(&self, change: impl FnOnce(&mut Saved) + Send + 'static) -> io::Result<()> {
-        let shared = self.0.clone();
-        file::in_background(move || {
+        let (shared, started) = (self.0.clone(), Instant::now());
+        env::in_background(move || {
             let path = shared.path.lock();
             let path = path.as_ref().ok_or_else(|| io::Error::other("the Raft log is closed"))?;
             let mut saved = shared.saved.lock().clone();
             change(&mut saved);
-            let started = Instant::now();
             let written = file::write(path, &saved);
             *shared.last_save.lock() = (Instant::now(), started.elapsed());
             written?;

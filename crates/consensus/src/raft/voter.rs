@@ -4,17 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::raft::StreamAppendError;
 use openraft::rt::WatchReceiver;
 use openraft::{
     ChangeMembers, Config, EmptyNode, Instant, Raft, ReadPolicy, ServerState, SnapshotPolicy,
 };
 use parking_lot::Mutex;
-use tsubame_base::sys::monotonic_ms;
 
 use super::network::{Network, REQUEST_TIMEOUT_MIN};
 use super::timing::Observation;
 use super::{RaftRequest, Store, Types};
 use crate::ConsensusError::{self, NoQuorum};
+use crate::env::monotonic_ms;
 use crate::metadata::{Change, Member, Metadata};
 use crate::rpc::{Transport, encode};
 
@@ -153,7 +154,7 @@ impl Voter {
     pub(crate) fn voters(&self) -> (BTreeSet<Member>, bool) {
         let stored = self.raft.metrics().borrow_watched().membership_config.clone();
         let (membership, sets) = (stored.membership(), stored.membership().get_joint_config());
-        let is_complete = sets.len() == 1 && membership.learner_ids().next().is_none();
+        let is_complete = sets.len() == 1 && membership.non_write_voter_ids().next().is_none();
         (sets.last().cloned().unwrap_or_default(), is_complete)
     }
 
@@ -164,7 +165,7 @@ impl Voter {
         self.raft.change_membership(voters, false).await.map_err(|_| NoQuorum)?;
         // An interrupted change leaves learners behind.
         let stored = self.raft.metrics().borrow_watched().membership_config.clone();
-        let learners: BTreeSet<Member> = stored.membership().learner_ids().collect();
+        let learners: BTreeSet<Member> = stored.membership().non_write_voter_ids().collect();
         if !learners.is_empty() {
             _ = self.raft.change_membership(ChangeMembers::RemoveNodes(learners), false).await;
         }
@@ -175,7 +176,10 @@ impl Voter {
     pub(crate) async fn handle(&self, request: RaftRequest) -> Vec<u8> {
         let raft = &self.raft;
         match request {
-            RaftRequest::Append(it) => encode(&raft.append_entries(it).await.map_err(|_| NoQuorum)),
+            RaftRequest::Append(it) => {
+                let result = raft.append_entries(it).await.map_err(|_| NoQuorum);
+                encode(&result.map(|it| it.map_err(StreamAppendError::from)))
+            }
             RaftRequest::PreVote(it) => encode(&raft.pre_vote(it).await.map_err(|_| NoQuorum)),
             RaftRequest::Vote(it) => encode(&raft.vote(it).await.map_err(|_| NoQuorum)),
             RaftRequest::Snapshot(vote, machine) => {

@@ -1,0 +1,185 @@
+//! The simulated runs. Each test draws new seeds. `TSUBAME_SIM_SEED` repeats one with a trace, and
+//! `TSUBAME_SIM_RUNS` multiplies their number.
+
+use std::cell::Cell;
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::Once;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+use super::deployment::{Deployment, Fault, Setup, TIMEOUT_MS};
+use super::server::Persistence;
+use crate::Operation;
+use crate::env::{self, DiskState, Port, below};
+
+const GROUP: Setup = Setup {
+    nodes: 3,
+    is_group: true,
+    persistence: Persistence::Always,
+    copies_min: 2,
+    priority_zero: None,
+};
+
+const CLUSTER: Setup = Setup { nodes: 5, is_group: false, ..GROUP };
+
+/// The faults with which a process keeps running, but cannot serve as a primary.
+const SICKNESSES: [Fault; 4] = [
+    Fault::Disk(DiskState::Hung),
+    Fault::Disk(DiskState::Full),
+    Fault::Inbound(Port::Client),
+    Fault::Outbound(Port::Bus),
+];
+
+thread_local! {
+    /// Tokio catches the panic of a task.
+    static HAS_PANICKED: Cell<bool> = const { Cell::new(false) };
+}
+
+fn variable(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|it| it.parse().expect("a number"))
+}
+
+/// Runs a scenario with `count` consecutive seeds, on all CPUs.
+fn for_seeds(count: u64, scenario: impl Fn(u64) + Sync) {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            HAS_PANICKED.set(true);
+            print(info);
+        }));
+    });
+    let (first, count) = match variable("TSUBAME_SIM_SEED") {
+        Some(seed) => (seed, 1),
+        None => (rand::random::<u32>().into(), count * variable("TSUBAME_SIM_RUNS").unwrap_or(1)),
+    };
+    let (next, failed) = (AtomicU64::new(first), parking_lot::Mutex::new(Vec::new()));
+    let work = || {
+        for seed in std::iter::repeat_with(|| next.fetch_add(1, Relaxed))
+            .take_while(|it| *it < first + count)
+        {
+            env::reset(seed, 5);
+            _ = panic::catch_unwind(AssertUnwindSafe(|| scenario(seed)));
+            failed.lock().extend(HAS_PANICKED.take().then_some(seed));
+        }
+    };
+    let threads = std::thread::available_parallelism().unwrap().get();
+    std::thread::scope(|scope| (0..threads).for_each(|_| _ = scope.spawn(work)));
+    assert!(failed.lock().is_empty(), "failed with TSUBAME_SIM_SEED in {:?}", failed.lock());
+}
+
+fn form(setup: Setup) -> Deployment {
+    Deployment::form(setup, variable("TSUBAME_SIM_SEED").is_some())
+}
+
+fn choose<T: Copy>(values: &[T]) -> T {
+    values[below(values.len() as u64) as usize]
+}
+
+/// Returns a deployment with an append-only file, and a sickness. Eight seeds cover all pairs.
+fn form_with_sickness(seed: u64) -> (Deployment, Fault) {
+    let persistence = [Persistence::Always, Persistence::EverySec][seed as usize / 4 % 2];
+    (form(Setup { persistence, ..choose(&[GROUP, GROUP, CLUSTER]) }), SICKNESSES[seed as usize % 4])
+}
+
+/// Injects overlapping faults. Returns `true` if some shard served while the last ones lasted.
+fn run_random_faults() -> bool {
+    let mut it = form(Setup {
+        persistence: choose(&[
+            Persistence::None,
+            Persistence::EverySec,
+            Persistence::Always,
+            Persistence::Always,
+        ]),
+        copies_min: choose(&[1, 2, 2, 2, 2]),
+        priority_zero: (below(6) == 0).then_some(2),
+        ..choose(&[
+            GROUP,
+            GROUP,
+            GROUP,
+            Setup { nodes: 4, ..GROUP },
+            Setup { nodes: 5, ..GROUP },
+            CLUSTER,
+        ])
+    });
+    let Setup { nodes, is_group, .. } = it.setup;
+    let (any_node, mut may_wipe) = (|| below(nodes as u64) as usize, is_group);
+    let mut faulty = Vec::new();
+    for round in 0..=below(4) {
+        it.run(round.min(1) * below(choose(&[200, TIMEOUT_MS, 2 * TIMEOUT_MS])));
+        faulty.extract_if(.., |_| below(2) == 0).for_each(|node| it.heal(node));
+        let node = choose(&[it.primary(), any_node()]);
+        let fault = match below(16) {
+            0..5 => choose(&SICKNESSES),
+            5..8 => choose(&[Fault::Kill, Fault::PowerLoss, Fault::Shutdown]),
+            8 if std::mem::take(&mut may_wipe) => Fault::Wipe,
+            9 => {
+                (0..nodes).for_each(|node| it.inject(node, Fault::PowerLoss));
+                it.heal_all();
+                continue;
+            }
+            10 => {
+                it.process(node)
+                    .inspect(|it| it.consensus.run(Operation::Failover, Box::new(drop)));
+                continue;
+            }
+            11 => choose(&[Fault::Inbound(Port::Bus), Fault::Outbound(Port::Client)]),
+            12 => Fault::Disk(DiskState::Slow),
+            _ => choose(&[Fault::Suspend, Fault::Isolate, Fault::Separate(any_node())]),
+        };
+        it.inject(node, fault);
+        faulty.push(node);
+    }
+    let has_served = it.check_progress() > 0;
+    it.heal_all();
+    it.check_progress();
+    has_served
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_write_is_lost_and_service_resumes_under_random_faults() {
+    let served = AtomicUsize::new(0);
+    for_seeds(200, |_| _ = served.fetch_add(run_random_faults().into(), Relaxed));
+    assert!(served.into_inner() > 100 || variable("TSUBAME_SIM_SEED").is_some());
+}
+
+#[test]
+fn seed_repeats_a_run_exactly() {
+    for_seeds(2, |seed| {
+        let [first, second, other] = [seed, seed, !seed].map(|seed| {
+            env::reset(seed, 5);
+            run_random_faults();
+            env::world(|it| it.fingerprint)
+        });
+        assert!(first == second && first != other);
+    });
+}
+
+#[test]
+fn sick_primary_is_replaced_within_three_node_timeouts() {
+    for_seeds(8, |seed| {
+        let (mut it, fault) = form_with_sickness(seed);
+        let old = it.primary();
+        it.inject(old, fault);
+        it.run_until("another node commits", 3 * TIMEOUT_MS, |it| it.primary() != old);
+        it.heal(old);
+        it.await_all_in_sync();
+    });
+}
+
+#[test]
+fn five_members_survive_any_two_failures() {
+    for_seeds(4, |_| {
+        let mut it = form(Setup { nodes: 5, ..GROUP });
+        let first = choose(&[it.primary(), below(5) as usize]);
+        it.inject(first, choose(&[Fault::Kill, Fault::Isolate]));
+        it.run(below(2) * below(2 * TIMEOUT_MS));
+        it.inject((first + 1 + below(4) as usize) % 5, choose(&[Fault::Kill, Fault::Isolate]));
+        it.await_writes(0, 5 * TIMEOUT_MS);
+    });
+}
+
+#[test]
+fn member_with_priority_0_is_not_the_first_primary() {
+    for_seeds(8, |_| assert_ne!(form(Setup { priority_zero: Some(0), ..GROUP }).primary(), 0));
+}
