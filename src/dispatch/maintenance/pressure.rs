@@ -44,13 +44,6 @@ impl MemoryPressure {
         }
     }
 
-    /// Records that the worker cannot free anything for now.
-    pub fn block(&mut self) {
-        if self.is_behind() {
-            *self = Self::new(Err(Shortfall::Waiting), !self.delays_writes());
-        }
-    }
-
     /// Returns `true` if the worker has more to free, and must not sleep.
     #[inline]
     pub fn is_behind(self) -> bool {

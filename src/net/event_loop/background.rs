@@ -18,7 +18,7 @@ pub(super) struct BackgroundTasks {
     /// No task runs before this tick unless the worker is idle.
     next_run_at: u64,
     /// No task made progress on the last attempt.
-    pub(super) is_stuck: bool,
+    is_stuck: bool,
 }
 
 impl BackgroundTasks {
@@ -33,15 +33,28 @@ impl BackgroundTasks {
 }
 
 impl EventLoop {
+    /// Returns `true` if there is memory to free, or a task that can make progress.
+    #[inline]
+    pub(super) fn has_background_work(&self) -> bool {
+        self.executor.eviction.pressure.is_behind()
+            || !self.background_tasks.is_empty() && !self.background_tasks.is_stuck
+    }
+
+    /// Starts a batch for background work. Returns `false` if the barrier prevents it.
+    pub(super) fn enter_background_batch(&mut self) -> bool {
+        self.awaits_barrier = !self.executor.enter_batch();
+        !self.awaits_barrier
+    }
+
     /// Gives one background task a time slice. `is_idle` is `true` if no connection was ready in
     /// this iteration.
     pub(super) fn run_background_task(&mut self, is_idle: bool) {
         let start = self.executor.ticks();
-        let BackgroundTasks { tasks, next, next_run_at, is_stuck } = &mut self.background_tasks;
-        let is_throttled = !is_idle && start < *next_run_at;
-        if tasks.is_empty() || is_throttled || !self.executor.enter_batch() {
+        let is_throttled = !is_idle && start < self.background_tasks.next_run_at;
+        if self.background_tasks.is_empty() || is_throttled || !self.enter_background_batch() {
             return;
         }
+        let BackgroundTasks { tasks, next, next_run_at, is_stuck } = &mut self.background_tasks;
         *is_stuck = true;
         for _ in 0..tasks.len() {
             *next %= tasks.len();

@@ -141,12 +141,9 @@ impl EventLoop {
         if self.executor.store().compaction.memory_limit() == 0 {
             // Resets the state; no shard is accessed.
             self.executor.evict_if_needed();
-        } else if self.executor.enter_batch() {
+        } else if self.enter_background_batch() {
             self.executor.evict_if_needed();
             self.executor.leave_batch();
-        } else {
-            // Spinning would take the CPU from the owner of the barrier.
-            self.executor.eviction.pressure.block();
         }
     }
 

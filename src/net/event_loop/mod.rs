@@ -125,6 +125,9 @@ pub struct EventLoop {
     next_second_ms: u64,
     /// The version of the slot map that blocked clients were last checked against.
     slot_map_version: Option<u64>,
+    /// The barrier has prevented background work in this iteration. Its owner wakes this worker,
+    /// and polling meanwhile would take the CPU from it.
+    awaits_barrier: bool,
     is_stopping: bool,
     to_close: Vec<usize>,
     /// Input that was read in this round and has not been parsed. Like `outcomes`, it is a field
@@ -185,6 +188,7 @@ impl EventLoop {
             client_cron_cursor: 0,
             next_second_ms: 0,
             slot_map_version: None,
+            awaits_barrier: false,
             is_stopping: false,
             to_close: Vec::new(),
             received: Vec::new(),
@@ -230,8 +234,7 @@ impl EventLoop {
                 && self.sending.is_empty()
                 && self.handshakes.is_empty()
                 && self.scheduler.is_idle()
-                && !self.executor.eviction.pressure.is_behind()
-                && (self.background_tasks.is_empty() || self.background_tasks.is_stuck);
+                && (!self.has_background_work() || self.awaits_barrier);
             let timeout = if !idle
                 || !self.executor.server.workers.mailboxes[self.executor.worker_id]
                     .prepare_to_sleep()
@@ -241,6 +244,7 @@ impl EventLoop {
                 self.poll_timeout(elapsed)
             };
             self.wait(&mut readiness, timeout)?;
+            self.awaits_barrier = false;
             self.executor.server.workers.mailboxes[self.executor.worker_id].mark_awake();
             self.executor.stats.loops.add(1);
             let (start, commands) =
@@ -370,7 +374,7 @@ impl EventLoop {
         let timer = self.timers.peek().map_or(u64::MAX, |Reverse((at, ..))| *at);
         let now = self.executor.now_ms + elapsed.as_millis() as u64;
         let must_poll = !self.background_tasks.is_empty() || self.executor.eviction.must_poll();
-        let max_ms = if must_poll { TASK_RETRY_MS } else { 1000 };
+        let max_ms = if must_poll && !self.awaits_barrier { TASK_RETRY_MS } else { 1000 };
         Duration::from_millis(self.next_tick_ms.min(timer).saturating_sub(now).min(max_ms))
     }
 
