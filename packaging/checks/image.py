@@ -112,3 +112,34 @@ def check_compose(server: Path, work: Path) -> None:
     assert [volume["target"] for volume in service["volumes"]] == ["/data"]
     command = dockerfile_command("ENTRYPOINT") + service["command"]
     check_server(image(server, work), work / "volume", command, service["environment"], "a password")
+
+
+def check_compose_group(server: Path, work: Path) -> None:
+    """Starts the members twice. Each has its own loopback address, which differs the second time."""
+    require("docker-compose")
+    if not IN_NAMESPACES:
+        raise Skipped("namespaces are unavailable")
+    secrets = {"TSUBAME_PASSWORD": "a password", "TSUBAME_BUS_SECRET": "s" * 32}
+    command = ["docker-compose", "--file", HERE / "compose-group.yaml", "config", "--format", "json"]
+    services = json.loads(run(*command, env=os.environ | secrets))["services"]
+    files, hosts = image(server, work), work / "hosts"
+    for count in (1, 2):
+        ips, processes = {name: f"127.0.{count}.{name[-1]}" for name in services}, []
+        hosts.write_text("".join(f"{ip} {name}\n" for name, ip in ips.items()))
+        try:
+            for name, service in services.items():
+                assert service["image"] == image_name(server)
+                volume = work / service["volumes"][0]["source"]
+                volume.mkdir(exist_ok=True)
+                volume.chmod(0o777)
+                inside = container(files, {"/data": volume, "/etc/hosts": hosts}, service["environment"])
+                network = [f"--bind={ips[name]}", f"--bind-source-addr={ips[name]}"]
+                processes.append(subprocess.Popen(inside + service["entrypoint"] + service["command"] + network, stdout=subprocess.DEVNULL))
+            status = [*inside, "tsubame", "cluster", "status", "member-1:6379"]
+            wait_for("a healthy group", lambda: subprocess.run(status, capture_output=True).returncode == 0)
+            (address,) = {re.search(r"address=([\d.]+)", Client(ip, port=26379).call("INFO"))[1] for ip in ips.values()}
+            assert Client(address, "a password").call("INCR", "starts") == str(count)
+        finally:
+            for process in processes:
+                process.kill()
+                process.wait()

@@ -21,7 +21,7 @@ from .support import HERE, IN_NAMESPACES, Client, Skipped, require, run, wait_fo
 
 KEYS = 50
 # The sections that kubernetes_group.py runs.
-GROUP_SECTIONS = ["Installing a group", "Adding members", "Removing members"]
+GROUP_SECTIONS = ["Installing a group", "Changing the password", "Adding members", "Removing members"]
 # Without a kubelet, the API server cannot serve `kubectl exec POD -- COMMAND`.
 PRELUDE = 'kubectl() {{ if [[ $1 == exec ]]; then sh "{pods}/exec-$2" "${{@:4}}"; else command kubectl "$@"; fi; }}'
 

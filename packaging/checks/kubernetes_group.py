@@ -19,6 +19,12 @@ class Scenario:
     def __init__(self, kubelet: Kubelet, guide: Guide):
         self.kubelet, self.guide = kubelet, guide
 
+    def connect(self) -> Client:
+        client = Client("tsubame")
+        if client.call("AUTH", self.password) != "OK":
+            raise ConnectionError("the password has changed")
+        return client
+
     def primary(self) -> Pod:
         """Returns the pod that has acknowledged the last write."""
         self.writer.verify()
@@ -40,7 +46,7 @@ class Scenario:
     def install(self) -> None:
         self.guide.run("Installing a group")
         self.password = read_secret("tsubame")["password"]
-        self.writer = ReconnectingWriter(lambda: Client("tsubame", self.password))
+        self.writer = ReconnectingWriter(self.connect)
         self.writer.start()
         self.assert_healthy(3)
         assert Client(self.primary().ip, self.password).call("ACL", "SETUSER", "report", "on", ">report-secret") == "OK"
@@ -52,9 +58,11 @@ class Scenario:
             assert status != 0 and cause in output, output
 
     def restart(self) -> None:
-        """Each new pod has a new address."""
+        """A change of the password replaces the pods. Each new one has a new address."""
         pods, primary = self.kubelet.nodes(), self.primary()
-        self.guide.shell(f"{UPGRADE} --set maxmemory=512mb --wait")
+        self.guide.run("Changing the password")
+        old, self.password = self.password, read_secret("tsubame")["password"]
+        wait_for("the old password to be refused", lambda: all("WRONGPASS" in Client(pod.ip).call("AUTH", old) for pod in self.kubelet.nodes()))
         assert all(pod.process.poll() == 0 for pod in pods), "a pod was not replaced, or did not exit cleanly"
         assert HANDOVER in primary.log(), "the primary did not fail over before it stopped"
         self.assert_healthy(3)

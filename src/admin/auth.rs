@@ -9,8 +9,7 @@ use axum::http::{StatusCode, header, uri::Authority};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use tsubame_acl::{Account, Credential, DEFAULT_USER, DenialContext, DenialEvent, DenialKind};
-use tsubame_base::sys::unix_ms;
+use tsubame_acl::{Account, Credential, DEFAULT_USER, DenialKind};
 use tsubame_config::TlsAuthClients;
 
 use super::AdminServer;
@@ -174,13 +173,10 @@ fn host_is_ip_or_localhost(parts: &Parts) -> bool {
 
 /// Adds a failed login to `ACL LOG`.
 fn log_auth_failure(server: &Server, peer: &Peer, denied_for: DenialKind, user: &[u8]) {
-    let entry = DenialEvent {
-        kind: denied_for,
-        context: DenialContext::Toplevel,
-        object: b"HTTP".to_vec(),
-        user: user.to_vec(),
-        client: format!("addr={} name=admin-port", peer.addr),
-        at_ms: unix_ms(),
-    };
-    server.users.log.add(entry, server.config.acllog_max_len.get() as usize);
+    server.log_failed_login(
+        denied_for,
+        b"HTTP",
+        user,
+        format!("addr={} name=admin-port", peer.addr),
+    );
 }

@@ -59,7 +59,7 @@ impl MemoryCharge {
 
     /// Changes the amount regardless of the limit.
     pub(super) fn resize(&mut self, bytes: usize) {
-        self.server.clients.admin.resize_http(self.bytes as u64, bytes as u64);
+        self.server.clients.admin.resize_buffer(self.bytes as u64, bytes as u64);
         self.bytes = bytes;
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use tsubame_consensus::{Admission, Mode, ShardState};
+use tsubame_consensus::Admission;
 
 use super::AdminServer;
 use crate::node::shutdown::Shutdown;
@@ -71,19 +71,17 @@ pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeRespons
         None => {}
     }
     // A rolling restart must not stop the next node before this one counts as a copy again.
-    let report = server.consensus.get().and_then(|consensus| consensus.report());
-    if report.is_some_and(|it| {
-        use ShardState::{InSync, Serving, TooFewCopies, Waiting};
-        (it.mode == Mode::Strong || server.is_group())
-            && !matches!(it.state, Serving | TooFewCopies | Waiting | InSync)
-    }) {
-        return unavailable("not in the in-sync set\n");
+    let consensus = server.consensus.get().filter(|it| it.is_strong() || server.is_group());
+    if let Some(Err(reason)) = consensus.map(|it| it.check_ready()) {
+        return unavailable(reason);
     }
     match server.replication.primary() {
         Some(primary) if matches!(primary.link, LinkState::Sync { .. }) => {
             unavailable("synchronizing\n")
         }
-        Some(primary) if !primary.was_in_sync => unavailable("not in sync with the primary yet\n"),
+        Some(primary) if !primary.was_in_sync && consensus.is_none() => {
+            unavailable("not in sync with the primary yet\n")
+        }
         _ if server.is_stale() => {
             unavailable("the link to the primary is down and stale data is not served\n")
         }

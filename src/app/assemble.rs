@@ -126,6 +126,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
                 Box::new(Persistence::default()),
                 Box::new(Backup::default()),
                 Box::new(DirectFeeds::default()),
+                Box::new(crate::node::shared_config::LocalConfig::default()),
                 Box::new(Migration::default()),
                 Box::new(Shutdown::default()),
                 Box::new(SlotsReplyCache::default()),

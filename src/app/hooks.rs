@@ -1,6 +1,7 @@
 //! Connects changes of the configuration to the parts of the server that they affect.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tsubame_config::VALKEY_VERSION;
 use tsubame_config::{Config, quote};
@@ -13,6 +14,7 @@ use crate::server::Server;
 pub(super) fn register(server: &Arc<Server>) {
     rebind::register_config_hooks(server);
     register_requirepass_hook(server);
+    register_backlog_hook(server);
     register_scripting_hook(server);
     register_users_rewrite_hook(server);
     title::watch_config(&server.config);
@@ -25,6 +27,19 @@ fn register_requirepass_hook(server: &Arc<Server>) {
     server.config.on_change(&["requirepass"], move |config| {
         if let Some(server) = weak_server.upgrade() {
             server.users.set_default_password(&config.requirepass.get());
+        }
+        Ok(())
+    });
+}
+
+fn register_backlog_hook(server: &Arc<Server>) {
+    const NAME: &str = "repl-backlog-size";
+    let is_set = server.config.declared_names().contains(&NAME);
+    server.replication.is_backlog_size_set.store(is_set, Ordering::Relaxed);
+    let weak_server = Arc::downgrade(server);
+    server.config.on_change(&[NAME], move |_| {
+        if let Some(server) = weak_server.upgrade() {
+            server.replication.is_backlog_size_set.store(true, Ordering::Relaxed);
         }
         Ok(())
     });

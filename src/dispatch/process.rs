@@ -297,13 +297,7 @@ fn reject(call: &mut Call<'_>, mut error: CommandError) -> Result<(), WaitReason
 
 #[cold]
 fn reject_unknown(executor: &Executor, client: &mut Client, args: &Args<'_>, out: &mut Vec<u8>) {
-    if admission::is_http(args) {
-        // Cross-protocol attack: a browser would go on to send the rest of its request as commands.
-        tracing::warn!(
-            "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: \
-             commands to the server. Connection {} dropped.",
-            client.id
-        );
+    if crate::server::protection::detect_http(args, client.id) {
         return client.set_flag(ClientFlags::CLOSE_ASAP, true);
     }
     // Do not reveal to an unauthenticated client which commands exist.

@@ -99,8 +99,13 @@ pub fn prepare(config: &Config) -> Result<Option<PreparedNode>, ClusterStartErro
 }
 
 fn apply_save_behavior(handle: &ClusterHandle, config: &Config) {
-    let behavior = config.cluster_config_save_behavior.get();
-    handle.set_exit_on_save_error(behavior == ConfigSaveBehavior::Sync);
+    handle.set_exit_on_save_error(!is_save_best_effort(config));
+}
+
+/// A member of a group takes its role from the voters, so by default a full disk does not stop it.
+fn is_save_best_effort(config: &Config) -> bool {
+    config.cluster_config_save_behavior.get() == ConfigSaveBehavior::BestEffort
+        || config.is_group() && !config.declared_names().contains(&"cluster-config-save-behavior")
 }
 
 /// Starts the consensus service and the cluster bus thread.
@@ -110,8 +115,9 @@ pub fn start(server: Arc<Server>, prepared: PreparedNode) -> io::Result<JoinHand
     super::join::start(&server.config, &handle)?;
     let auth_policy = super::bus_auth::watch_policy(&server);
     let host = Arc::new(Host { server, watchdog: Watchdog::default(), auth_policy });
-    super::consensus::start(&host, &handle, source)?;
-    bus::start(handle, host, listeners, source)
+    let consensus = super::consensus::start(&host, &handle, source)?;
+    let bus = bus::start(handle, host.clone(), listeners, source)?;
+    super::shared_config::start(&host.server, &consensus).map(|()| bus)
 }
 
 /// Applies changed settings to the cluster state immediately, instead of at the next tick of
@@ -225,7 +231,7 @@ impl BusHost for Host {
     }
 
     fn is_save_best_effort(&self) -> bool {
-        self.server.config.cluster_config_save_behavior.get() == ConfigSaveBehavior::BestEffort
+        is_save_best_effort(&self.server.config)
     }
 
     fn repl_state(&self) -> ReplState {

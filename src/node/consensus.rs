@@ -3,28 +3,33 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
 use tsubame_base::shard::WakeSet;
+use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::{ClusterHandle, NodeId};
 use tsubame_config::{AppendFsync, ClusterConsistency};
 use tsubame_consensus::{
-    Blob, Consensus, ConsensusError, Fsync, LoadedData, Options, Origin, Section, ServerRole,
+    Blob, Consensus, ConsensusError, Fault, Fsync, LoadedData, Options, Origin, Section, ServerRole,
 };
 
 use super::cluster::{Host, apply_cluster_role};
 use crate::dispatch::{Executor, STACK_BYTES, under_barrier};
 use crate::persistence::{Persistence, reconcile_slots_with_keys};
 use crate::replication::{record_repl_id_in_aof, start_backlog};
-use crate::server::Server;
 use crate::server::replication::ReplicaState;
+use crate::server::{RejectReason, Server};
 use crate::session::Message;
+
+/// A transaction that is still running has had a time slice within this time.
+const SLICE_INTERVAL_MS: u64 = 100;
 
 pub(super) fn start(
     host: &Arc<Host>,
     cluster: &Arc<ClusterHandle>,
     source: Option<IpAddr>,
-) -> io::Result<()> {
+) -> io::Result<Arc<Consensus>> {
     let config = &host.server.config;
     let options = Options {
         path: std::path::absolute(config.cluster_config_file.path())?,
@@ -40,11 +45,10 @@ pub(super) fn start(
     };
     let consensus = Consensus::start(options, cluster.clone(), host.clone())?;
     let consensus = host.server.consensus.get_or_init(|| consensus);
-    super::shared_config::start(&host.server, consensus);
     if config.is_group() {
         consensus.spawn(super::group::share_users(host.server.clone(), consensus.clone()));
     }
-    Ok(())
+    Ok(consensus.clone())
 }
 
 /// Reports the data that was loaded at startup, before any replication link starts.
@@ -92,6 +96,27 @@ impl tsubame_consensus::Host for Host {
             () if Persistence::of(server).aof.has_base() => Fsync::UpTo(synced),
             () => Fsync::Unavailable,
         }
+    }
+
+    fn disk_fault(&self) -> Option<Fault> {
+        let (server, status) = (&self.server, &self.server.status);
+        let is_hung =
+            Persistence::of(server).aof.blocked_for_ms() > server.config.node_timeout_ms();
+        match is_hung || status.is_rejecting(RejectReason::AofWriteFailed) {
+            true => Some(Fault::Disk),
+            false => status.is_rejecting(RejectReason::SaveFailed).then_some(Fault::Snapshot),
+        }
+    }
+
+    fn is_persistent(&self) -> bool {
+        let config = &self.server.config;
+        config.appendonly.get() || !config.save.get().is_empty() || !config.backup_url.is_empty()
+    }
+
+    fn has_long_command(&self) -> bool {
+        let seen_ms = self.server.status.long_barrier_ms.load(Ordering::Relaxed);
+        self.server.engine.store.lock_table.has_owners()
+            || monotonic_ms() < seen_ms + SLICE_INTERVAL_MS
     }
 
     fn online_replicas(&self) -> Vec<NodeId> {

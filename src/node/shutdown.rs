@@ -223,10 +223,16 @@ fn request_shutdown_failover(server: &Server) -> bool {
     true
 }
 
-/// Returns the number of replicas that have not acknowledged the whole log.
+/// Returns the number of replicas that have not acknowledged the whole log, and still could.
 fn lagging_replicas(server: &Server) -> usize {
-    let end = server.engine.oplog.end();
-    server.replication.replicas().iter().filter(|replica| replica.acked() != end).count()
+    let (end, report) = (server.engine.oplog.end(), server.strong().and_then(|it| it.report()));
+    let is_disabled = |replica: &Replica| {
+        let mut peers = report.iter().flat_map(|it| &it.peers);
+        peers.any(|(node, fault)| {
+            replica.node == Some(*node) && fault.is_some_and(|it| it.is_disabling())
+        })
+    };
+    server.replication.replicas().iter().filter(|it| it.acked() != end && !is_disabled(it)).count()
 }
 
 /// Implements `SHUTDOWN ABORT`. Returns `false` if no shutdown is pending or it is too late to

@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tsubame_config::{UnsupportedCommand, VALKEY_VERSION};
-use tsubame_transport::peer::{Credentials, PeerConnection, PeerError, Reply, Transfer};
+use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
 
 use super::apply::Applier;
 use super::peer::{connect, primary_credentials};
@@ -22,7 +22,7 @@ use crate::replication::abort_failover;
 use crate::replication::failover::complete_failover;
 use crate::replication::role::{record_repl_id_in_aof, should_replace_restarted_primary};
 use crate::server::Server;
-use crate::server::member_auth::{self, CHALLENGE_REQUEST, MEMBER_USER};
+use crate::server::member_auth::{self, CHALLENGE_REQUEST, Login, MEMBER_USER};
 use crate::server::replication::{Halt, LinkState, ReplId, TSUBAME_CAPA};
 
 /// The delay before reconnecting after a failure.
@@ -53,6 +53,8 @@ pub(super) enum LinkError {
     // Test suites match on this text.
     #[error("Unable to AUTH to PRIMARY: -{0}")]
     Auth(String),
+    #[error("the server at this address has not proved that it is the primary")]
+    Stranger,
     #[error("invalid replication stream from the primary: {0}")]
     InvalidStream(String),
     #[error(
@@ -248,7 +250,7 @@ impl PrimaryLink {
         connection.follow_timeout(move || repl_timeout(&server));
         tracing::info!("PRIMARY <-> REPLICA sync started");
         self.set_state(LinkState::Handshake);
-        let is_tsubame = self.handshake(&mut connection).await?;
+        let is_tsubame = self.handshake(&mut connection, (host, port)).await?;
         primary_settings::check(&self.server, &mut connection, is_tsubame).await?;
         match self.send_psync(&mut connection).await? {
             PsyncReply::Continue(id) => {
@@ -278,7 +280,11 @@ impl PrimaryLink {
 
     /// Authenticates and announces this replica's capabilities. Waits for each reply, because Redis
     /// rejects PSYNC while output is pending. Returns `true` if the primary is Tsubame.
-    async fn handshake(&self, connection: &mut PeerConnection) -> Result<bool, LinkError> {
+    async fn handshake(
+        &self,
+        connection: &mut PeerConnection,
+        address: (&str, u16),
+    ) -> Result<bool, LinkError> {
         let config = &self.server.config;
         let id = self.server.cluster.as_ref().map(|cluster| cluster.map().my_id().to_string());
         let reply = match id.as_ref().filter(|_| self.server.strong().is_some()) {
@@ -294,7 +300,10 @@ impl PrimaryLink {
             return Err(LinkError::Rejected { command: "PING", answer: reply });
         }
         tracing::info!("Primary replied to PING, replication can continue...");
-        self.authenticate(connection).await?;
+        match member_auth::is_used(&self.server) {
+            true => self.log_in_as_member(connection, address).await?,
+            false => self.authenticate(connection).await?,
+        }
         let port = match config.replica_announce_port.get() {
             0 if config.tls_replication.get() && config.tls_port.get() != 0 => {
                 config.tls_port.get()
@@ -318,19 +327,24 @@ impl PrimaryLink {
         self.wait_for_term(connection).await.map(|()| is_tsubame)
     }
 
+    async fn log_in_as_member(
+        &self,
+        connection: &mut PeerConnection,
+        address: (&str, u16),
+    ) -> Result<(), LinkError> {
+        let status = |reply| match reply {
+            Reply::Status(text) => Ok(text),
+            answer => Err(LinkError::Rejected { command: "AUTH", answer }),
+        };
+        let challenge =
+            status(connection.request(&["AUTH", MEMBER_USER, CHALLENGE_REQUEST]).await?)?;
+        let login = Login::new(&self.server, address, challenge).ok_or(LinkError::Stranger)?;
+        let proof = status(connection.request(&["AUTH", MEMBER_USER, &login.password()]).await?)?;
+        if login.is_confirmed_by(&proof) { Ok(()) } else { Err(LinkError::Stranger) }
+    }
+
     async fn authenticate(&self, connection: &mut PeerConnection) -> Result<(), LinkError> {
-        let mut credentials = primary_credentials(&self.server);
-        if self.server.is_group() {
-            let reply = connection.request(&["AUTH", MEMBER_USER, CHALLENGE_REQUEST]).await?;
-            if let Reply::Status(challenge) = reply {
-                let password = member_auth::prove(&self.server.config, &challenge).into_bytes();
-                credentials = Some(Credentials { user: Some(MEMBER_USER.into()), password });
-            } else if let Some(credentials) = &mut credentials {
-                // An earlier build sends no challenge. This form succeeds if it has no password.
-                credentials.user.get_or_insert_with(|| b"default".to_vec());
-            }
-        }
-        let Some(credentials) = credentials else { return Ok(()) };
+        let Some(credentials) = primary_credentials(&self.server) else { return Ok(()) };
         connection.authenticate(&credentials).await.map_err(|error| match error {
             PeerError::Rejected(text) => LinkError::Auth(text),
             error => error.into(),

@@ -2,13 +2,14 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use tsubame_acl::{Credential, DEFAULT_USER};
+use tsubame_acl::{Credential, DEFAULT_USER, DenialKind};
 use tsubame_base::protocol::{Args, Reply, RespVersion, escape_arg};
 use tsubame_consensus::{ConsensusError, Operation};
 
 use super::connection::Session;
 use super::service::Sentinel;
 use super::topology::{Topology, write_entries, write_entry};
+use crate::server::protection::detect_http;
 
 /// The limits for the channels and patterns of one client.
 const SUBSCRIPTIONS_MAX: usize = 64;
@@ -61,6 +62,7 @@ impl Call<'_> {
         let (name, args) = (self.args.at(0).to_ascii_lowercase(), self.args);
         let is_subscribed = self.session.subscriptions() > 0 && !self.reply.is_resp3();
         match (&name[..], args.len()) {
+            _ if detect_http(args, self.session.peer) => self.session.is_closing = true,
             (b"quit", _) => {
                 self.session.is_closing = true;
                 self.reply.ok();
@@ -141,6 +143,9 @@ impl Call<'_> {
         let is_own =
             !own.is_empty() && Credential::password(password) == Credential::password(&own);
         if !is_user && !is_own {
+            let client = format!("addr={} name=sentinel-port", self.session.peer);
+            let user = &user[..user.len().min(NAME_BYTES_MAX)];
+            server.log_failed_login(DenialKind::Auth, self.args.at(0), user, client);
             return Err("WRONGPASS invalid username-password pair or user is disabled.".to_owned());
         }
         self.session.is_authenticated = true;

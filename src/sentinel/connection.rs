@@ -18,6 +18,7 @@ use super::events::Event;
 use super::service::Sentinel;
 use crate::node::group::uses_tls;
 use crate::process::limits::sentinel_connections_max;
+use crate::server::Server;
 
 /// The limit for one request. No Sentinel command needs more.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -27,6 +28,23 @@ const READ_BYTES: usize = 1024;
 
 /// The time limit for the TLS handshake, for a required password, and for a client to accept output.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The memory of an idle connection, and what TLS can add with its buffers.
+const CONNECTION_BYTES: usize = 4096;
+const TLS_BYTES: usize = 32 * 1024;
+
+/// The memory that a subscription needs besides its name.
+const SUBSCRIPTION_BYTES: usize = 64;
+
+/// Ordinary clients keep less than this. The others may use only half of the port's memory.
+const SMALL_BYTES: usize = 2048;
+
+/// A connection's part of the port's memory, which `maxmemory-clients` limits.
+struct Reservation<'a> {
+    server: &'a Server,
+    fixed_bytes: usize,
+    bytes: u64,
+}
 
 /// The state of one client.
 pub(super) struct Session {
@@ -45,10 +63,15 @@ pub(super) struct Session {
 
 pub(super) async fn serve(sentinel: &Sentinel, socket: TcpStream, id: i64) -> io::Result<()> {
     let (server, peer) = (&sentinel.server, socket.peer_addr()?);
-    if sentinel.connections.load(Relaxed) as u64 > sentinel_connections_max(&server.config) {
+    let fixed_bytes = CONNECTION_BYTES + if uses_tls(&server.config) { TLS_BYTES } else { 0 };
+    let mut memory = Reservation { server, fixed_bytes, bytes: 0 };
+    if sentinel.connections.load(Relaxed) as u64 > sentinel_connections_max(&server.config)
+        || server.client_memory_max() > 0 && memory.room() < fixed_bytes as u64
+    {
         socket.writable().await?;
         return socket.try_write(b"-ERR max number of clients reached\r\n").map(drop);
     }
+    memory.resize(0, 0)?;
     socket.set_nodelay(true)?;
     // Subscribers send nothing, so only this detects those whose host has gone.
     let keepalive = socket2::TcpKeepalive::new().with_time(Duration::from_secs(300));
@@ -57,6 +80,9 @@ pub(super) async fn serve(sentinel: &Sentinel, socket: TcpStream, id: i64) -> io
     let mut stream = timeout(IO_TIMEOUT, Stream::accept_client(socket, tls)).await??;
     let (mut session, login_deadline) = (Session::new(id, peer), Instant::now() + IO_TIMEOUT);
     let (mut input, mut output, mut events) = (Vec::new(), Vec::new(), sentinel.events.subscribe());
+    if let Some(reply) = server.protected_mode_reply(|| Some(peer)) {
+        return send(&mut stream, reply).await;
+    }
     while !session.is_closing {
         let mut chunk = [0; READ_BYTES];
         tokio::select! {
@@ -74,13 +100,45 @@ pub(super) async fn serve(sentinel: &Sentinel, socket: TcpStream, id: i64) -> io
                 None => session.is_closing = true,
             },
         }
-        timeout(IO_TIMEOUT, async {
-            stream.write_all(&std::mem::take(&mut output)).await?;
-            stream.flush().await
-        })
-        .await??;
+        input.shrink_to(2 * input.len());
+        let kept_bytes = input.capacity() + session.heap_bytes();
+        memory.resize(output.capacity(), kept_bytes)?;
+        send(&mut stream, &std::mem::take(&mut output)).await?;
+        memory.resize(0, kept_bytes)?;
     }
     Ok(())
+}
+
+async fn send(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
+    let write = async {
+        stream.write_all(bytes).await?;
+        stream.flush().await
+    };
+    timeout(IO_TIMEOUT, write).await?
+}
+
+impl Reservation<'_> {
+    fn room(&self) -> u64 {
+        self.server.clients.sentinel.available(self.server.client_memory_max())
+    }
+
+    /// Fails if the connection must be closed instead, which never happens to an ordinary client.
+    fn resize(&mut self, output_bytes: usize, kept_bytes: usize) -> io::Result<()> {
+        let (memory, bytes) =
+            (&self.server.clients.sentinel, (self.fixed_bytes + output_bytes + kept_bytes) as u64);
+        let is_large = kept_bytes > SMALL_BYTES || output_bytes > REQUEST_BYTES_MAX;
+        if is_large && bytes > self.bytes + self.room().saturating_sub(memory.buffer_bytes()) {
+            return Err(io::Error::other("the memory limit of the Sentinel port is reached"));
+        }
+        memory.resize_buffer(std::mem::replace(&mut self.bytes, bytes), bytes);
+        Ok(())
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.server.clients.sentinel.resize_buffer(self.bytes, 0);
+    }
 }
 
 impl Session {
@@ -106,13 +164,20 @@ impl Session {
         self.channels.len() + self.patterns.len()
     }
 
+    /// Includes a quarter for the rounding of the allocator.
+    fn heap_bytes(&self) -> usize {
+        let subscriptions =
+            self.channels.iter().chain(&self.patterns).map(|it| it.len() + SUBSCRIPTION_BYTES);
+        let login = self.login.iter().map(|(user, password)| user.len() + password.len());
+        (self.name.len() + subscriptions.chain(login).sum::<usize>()) / 4 * 5
+    }
+
     /// Runs the complete requests in `input`, and removes them.
     async fn run_requests(&mut self, sentinel: &Sentinel, input: &mut Vec<u8>, out: &mut Vec<u8>) {
-        let limits =
-            RequestLimits { bulk_bytes_max: REQUEST_BYTES_MAX as i64, authenticated: true };
         let mut pos = 0;
         while pos < input.len() && !self.is_closing {
-            let mut spans = Vec::new();
+            let (mut spans, authenticated) = (Vec::new(), !self.needs_password(sentinel));
+            let limits = RequestLimits { bulk_bytes_max: REQUEST_BYTES_MAX as i64, authenticated };
             let error = match parse_request(input, &mut pos, &mut spans, limits, &mut None) {
                 Ok(ParseStatus::Request) => {
                     if !spans.is_empty() {

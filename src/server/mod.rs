@@ -17,6 +17,7 @@ pub mod member_auth;
 mod notify;
 mod pause;
 mod placement;
+pub mod protection;
 pub mod replication;
 pub mod search;
 mod services;
@@ -75,6 +76,11 @@ pub use worker_input::WorkerInput;
 
 /// The lowest effective value of `maxmemory-clients`.
 const CLIENT_MEMORY_MIN: u64 = 128 * 1024;
+
+/// Unless `repl-backlog-size` is set, the backlog takes at most 1/N of `maxmemory`, but at least
+/// one chunk of the log. Otherwise the first replica of a small server would evict its keys.
+const BACKLOG_DIVISOR: u64 = 16;
+const BACKLOG_BYTES_MIN: u64 = 256 << 10;
 
 /// The memory used by the operation log, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -312,6 +318,7 @@ impl Server {
             client_excess
                 + self.clients.closing_bytes()
                 + self.clients.admin.exempt_bytes()
+                + self.clients.sentinel.exempt_bytes()
                 + self.log_memory().beyond_backlog
         };
         // Read this before and after the total, because other threads change both concurrently.
@@ -341,8 +348,14 @@ impl Server {
     }
 
     fn backlog_bytes_max(&self) -> u64 {
-        let keeps = self.replication.keeps_backlog();
-        if keeps { self.config.repl_backlog_size.get() } else { 0 }
+        if !self.replication.keeps_backlog() {
+            return 0;
+        }
+        let (size, max) = (self.config.repl_backlog_size.get(), self.config.maxmemory.get());
+        match max == 0 || self.replication.is_backlog_size_set.load(Ordering::Relaxed) {
+            true => size,
+            false => size.min((max / BACKLOG_DIVISOR).max(BACKLOG_BYTES_MIN)),
+        }
     }
 
     /// Returns the sum of a counter over all workers.
@@ -379,6 +392,7 @@ impl Server {
     pub fn correct_accounting(&self) {
         self.memory.accounting.correct();
         self.clients.admin.end_period();
+        self.clients.sentinel.end_period();
     }
 
     /// Returns the memory not used for data: the startup baseline, clients, scripts, the log and

@@ -1,7 +1,7 @@
 //! The conditions of the process that decide whether commands may run. Services publish them here,
 //! so that the dispatcher does not depend on those services.
 
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tsubame_base::sys::unix_ms;
@@ -12,6 +12,8 @@ const NO_SIGNAL: i32 = 0;
 /// The identity of this run of the server, and its phase between startup and shutdown.
 #[derive(Debug)]
 pub struct NodeStatus {
+    /// The monotonic time at which a transaction last kept the barrier beyond a time slice.
+    pub long_barrier_ms: AtomicU64,
     /// The Unix time at which the server started.
     pub started_ms: u64,
     /// 40 random hexadecimal digits.
@@ -54,6 +56,7 @@ impl Default for NodeStatus {
     fn default() -> Self {
         Self {
             started_ms: unix_ms(),
+            long_barrier_ms: AtomicU64::new(0),
             run_id: hex::encode(rand::random::<[u8; 20]>()),
             is_starting: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
@@ -70,6 +73,11 @@ impl Default for NodeStatus {
 }
 
 impl NodeStatus {
+    #[cold]
+    pub fn record_long_barrier(&self) {
+        self.long_barrier_ms.store(tsubame_base::sys::monotonic_ms(), Ordering::Relaxed);
+    }
+
     pub fn set_starting(&self, is_starting: bool) {
         self.is_starting.store(is_starting, Ordering::Relaxed);
     }

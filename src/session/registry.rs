@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use super::admin_memory::AdminMemory;
 use super::info::{ClientFlags, ClientInfo};
+use super::port_memory::PortMemory;
 
 /// All clients in ID order, which is the order in which they connected.
 #[derive(Debug, Default)]
@@ -22,7 +22,9 @@ pub struct ClientRegistry {
     /// Memory usage of killed clients whose connections have not been closed yet.
     closing_bytes: AtomicU64,
     /// The memory of the admin port's clients.
-    pub admin: AdminMemory,
+    pub admin: PortMemory,
+    /// The memory of the Sentinel port's clients.
+    pub sentinel: PortMemory,
 }
 
 impl ClientRegistry {
@@ -113,9 +115,9 @@ impl ClientRegistry {
     }
 
     /// Returns client memory as `INFO` reports it: connections of the event loops and of the admin
-    /// port.
+    /// and Sentinel ports.
     pub fn memory_with_admin(&self) -> u64 {
-        self.memory() + self.admin.http_bytes()
+        self.memory() + self.admin.buffer_bytes() + self.sentinel.buffer_bytes()
     }
 
     /// Returns the total memory usage of all clients, in bytes.

@@ -29,9 +29,9 @@ const (
 
 var (
 	clusterRefusals = []string{
-		"MOVED", "CLUSTERDOWN", "NOREPLICAS", "LOADING", "READONLY", "TRYAGAIN", "EXECABORT",
+		"MOVED", "CLUSTERDOWN", "NOREPLICAS", "LOADING", "READONLY", "TRYAGAIN", "EXECABORT", "MISCONF",
 	}
-	groupRefusals = []string{"MASTERDOWN", "NOREPLICAS", "LOADING", "READONLY", "EXECABORT"}
+	groupRefusals = []string{"MASTERDOWN", "NOREPLICAS", "LOADING", "READONLY", "EXECABORT", "MISCONF"}
 )
 
 const keyPrefix = "history:"

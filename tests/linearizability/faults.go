@@ -18,6 +18,8 @@ type fault struct {
 	needsAOF     bool
 	needsFsync   bool
 	needsPreload bool
+	isSickness   bool // Only consensus replaces such a primary.
+	exitsAlways  bool // With appendfsync always, the server exits instead.
 }
 
 var allFaults = []fault{
@@ -39,6 +41,12 @@ var allFaults = []fault{
 	{name: "stalls", inject: stallReplica, weight: 1},
 	{name: "slow-disk", inject: slowDisks, weight: 1, needsPreload: true},
 	{name: "clock-skew", inject: skewClock, weight: 2, needsPreload: true},
+	{name: "hung-disk", inject: diskFault("disk-hangs"), weight: 2, anyRole: true, isSickness: true,
+		needsAOF: true, needsPreload: true},
+	{name: "full-disk", inject: diskFault("disk-is-full"), weight: 1, anyRole: true, isSickness: true,
+		needsAOF: true, needsPreload: true, exitsAlways: true},
+	{name: "client-port", inject: cutClientPort, weight: 1, anyRole: true, isSickness: true},
+	{name: "bus-egress", inject: cutBusEgress, weight: 1, anyRole: true, isSickness: true},
 	{name: "truncate", inject: truncate, weight: 2, anyRole: true, needsAOF: true},
 	{name: "truncate-all", inject: killAllAndTruncate, weight: 2, needsFsync: true},
 }
@@ -192,6 +200,21 @@ func cutOffFromReplicas(r *round) {
 	} else {
 		r.allowRecovery()
 	}
+}
+
+// cutClientPort leaves the victim its bus, and the connections that it opens itself.
+func cutClientPort(r *round) {
+	r.network.setRefusing(r.victim.index, true, r.victim.port)
+	r.network.block(func(_ link, port int) bool { return port == r.victim.port })
+	r.requireRecovery()
+}
+
+// cutBusEgress lets the victim answer on the bus, but not call other nodes.
+func cutBusEgress(r *round) {
+	r.network.block(func(l link, port int) bool {
+		return l.from == r.victim.index && port == r.nodes[l.to].busPort
+	})
+	r.requireRecovery()
 }
 
 // stallReplica pauses a replica repeatedly, each time for less than the node timeout. In half of

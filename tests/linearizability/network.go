@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -32,7 +33,8 @@ type network struct {
 	links       map[link]linkState
 	connections map[net.Conn]link
 	listeners   map[int][]*net.TCPListener // By node.
-	refusing    map[int]bool               // By node.
+	refusing    map[int]bool               // By port.
+	isBlocked   func(l link, port int) bool
 }
 
 func newNetwork(parties int, fail func(error)) *network {
@@ -83,14 +85,16 @@ func (n *network) set(state linkState, selected func(from, to int) bool) {
 
 // setRefusing makes the ports of a node refuse new connections, or accept them again. Other nodes
 // take a refusal as a sign that the process has ended, and start an election earlier.
-func (n *network) setRefusing(node int, refuses bool) {
+// Without ports, it applies to all of them.
+func (n *network) setRefusing(node int, refuses bool, ports ...int) {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	if n.refusing[node] == refuses {
-		return
-	}
-	n.refusing[node] = refuses
 	for _, listener := range n.listeners[node] {
+		port := listener.Addr().(*net.TCPAddr).Port
+		if n.refusing[port] == refuses || len(ports) > 0 && !slices.Contains(ports, port) {
+			continue
+		}
+		n.refusing[port] = refuses
 		if err := setListening(listener, !refuses); err != nil {
 			n.fail(fmt.Errorf("could not change the listener %v: %w", listener.Addr(), err))
 		}
@@ -119,7 +123,20 @@ func setListening(listener *net.TCPListener, listens bool) (result error) {
 	return errors.Join(err, result)
 }
 
+// block closes the selected connections, also new ones. The link leads from the caller to the port.
+func (n *network) block(selected func(l link, port int) bool) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	n.isBlocked = selected
+	for connection, l := range n.connections {
+		if selected != nil && selected(l, connection.LocalAddr().(*net.TCPAddr).Port) {
+			connection.Close()
+		}
+	}
+}
+
 func (n *network) heal() {
+	n.block(nil)
 	for party := range n.parties {
 		n.setRefusing(party, false)
 	}
@@ -134,7 +151,7 @@ func (n *network) accept(listener net.Listener, node, port int) {
 	for {
 		caller, err := listener.Accept()
 		if errors.Is(err, syscall.EINVAL) {
-			n.awaitListening(node)
+			n.awaitListening(port)
 			continue
 		} else if err != nil {
 			n.fail(err)
@@ -144,10 +161,10 @@ func (n *network) accept(listener net.Listener, node, port int) {
 	}
 }
 
-func (n *network) awaitListening(node int) {
+func (n *network) awaitListening(port int) {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	for n.refusing[node] {
+	for n.refusing[port] {
 		n.changed.Wait()
 	}
 }
@@ -163,7 +180,7 @@ func (n *network) proxy(caller net.Conn, to, port int) {
 	}
 	n.mutex.Lock()
 	n.connections[caller] = link{from, to}
-	isCut := n.isCut(link{from, to})
+	isCut := n.isCut(link{from, to}) || n.isBlocked != nil && n.isBlocked(link{from, to}, port)
 	n.mutex.Unlock()
 	defer func() {
 		n.mutex.Lock()

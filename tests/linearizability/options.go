@@ -80,7 +80,7 @@ func parseOptions() (*options, error) {
 		return nil, errors.New("-rate, -node-timeout and -time-limit must be positive")
 	}
 	var err error
-	if o.faults, err = selectFaults(*names, o.persistence); err != nil {
+	if o.faults, err = selectFaults(*names, o); err != nil {
 		return nil, err
 	}
 	o.server, err = filepath.Abs(o.server)

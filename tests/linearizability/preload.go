@@ -41,6 +41,17 @@ func slowDisks(r *round) {
 	}
 }
 
+// diskFault returns a fault that lasts while the named file exists.
+func diskFault(name string) func(*round) {
+	return func(r *round) {
+		r.victim.setPreloadValue(name, 0)
+		r.requireRecovery()
+		if err := os.Remove(filepath.Join(r.victim.dir(), name)); err != nil {
+			r.fail(err)
+		}
+	}
+}
+
 // skewClock restarts a replica with another clock, and then replaces the primary. The node keeps
 // that clock, so the faults of later rounds also meet nodes that disagree about the time.
 func skewClock(r *round) {

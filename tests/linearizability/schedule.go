@@ -33,9 +33,10 @@ func (s *schedule) next() fault {
 	return f
 }
 
-func selectFaults(names, persistence string) (selected []fault, err error) {
+func selectFaults(names string, o *options) (selected []fault, err error) {
 	usable := slices.DeleteFunc(slices.Clone(allFaults), func(f fault) bool {
-		return f.needsFsync && persistence != "always" || f.needsAOF && persistence == "none"
+		return f.needsFsync && o.persistence != "always" || f.needsAOF && o.persistence == "none" ||
+			f.exitsAlways && o.persistence == "always" || f.isSickness && !o.usesConsensus()
 	})
 	if names == "" {
 		return usable, nil

@@ -79,6 +79,10 @@ pub struct Node {
     /// Its IP address was unreachable or belongs to another node, so the next connection attempt
     /// uses its hostname.
     pub use_hostname: bool,
+    /// This handshake only looks for a known node at a new address.
+    pub is_lookup: bool,
+    /// On the local node: its IP address is that of an earlier run, and may have changed since.
+    pub has_saved_ip: bool,
     pub inbound_closed_at: Millis,
     /// When this primary was first seen without a working replica.
     pub orphan_since: Option<Millis>,
@@ -117,6 +121,8 @@ impl Node {
             fail_time: 0,
             last_connect_at: 0,
             use_hostname: false,
+            is_lookup: false,
+            has_saved_ip: false,
             inbound_closed_at: now,
             orphan_since: None,
             link: None,

@@ -34,7 +34,7 @@ pub use manual::{Description, Syntax, describe};
 pub use memory::parse_memory;
 pub use rewrite::RewriteError;
 pub use set::{SetContext, SetError};
-pub use shareable::shareable_name;
+pub use shareable::{remedy_for_overridden, shareable_name};
 pub use special::{
     Bind, BufferLimit, ClientClass, Dir, Distance, ErrorRate, KeyspaceEventClasses,
     OomScoreAdjValues, OutputBufferLimits, Percentiles, RdmaBind, ReplicaOf, SavePoint, SavePoints,

@@ -145,6 +145,7 @@ impl Loader<'_> {
 
     fn set_directive(&self, index: usize, values: &[&[u8]]) -> Result<(), String> {
         let directive = DIRECTIVES[index];
+        self.config.runtime.declared.lock().insert(directive.name());
         match (directive.properties().multi, values) {
             (false, [_]) => {}
             (false, _) => return Err("wrong number of arguments".to_owned()),
@@ -370,6 +371,13 @@ impl Config {
             () if self.cluster_bus_secret.is_empty() => {
                 "group-name requires cluster-bus-secret. Give all members the same value, such as \
                  the output of `openssl rand -hex 24`"
+            }
+            () if self.port.get() == 0
+                && !(self.tls_replication.get()
+                    && (self.tls_cluster.get() || self.cluster_port.get() != 0)) =>
+            {
+                "group-name with port 0 requires tls-cluster yes and tls-replication yes, so that \
+                 the members connect to each other with TLS"
             }
             () => return None,
         })

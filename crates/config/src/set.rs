@@ -25,6 +25,8 @@ pub(super) struct Runtime {
     set_lock: Mutex<()>,
     /// The absolute path of the file that was loaded at startup.
     pub(super) file: RwLock<Option<PathBuf>>,
+    /// The primary names of the directives that the configuration sources have set.
+    pub(super) declared: Mutex<std::collections::BTreeSet<&'static str>>,
     /// Supplies the `user` lines for `CONFIG REWRITE`.
     pub(super) users: RwLock<Option<DescribeUsers>>,
 }
@@ -130,6 +132,11 @@ impl Config {
     /// Returns the value of one directive, formatted as by `CONFIG GET`.
     pub fn show(&self, name: &str) -> Option<Vec<u8>> {
         Some(DIRECTIVES[lookup(name.as_bytes())?].show(self))
+    }
+
+    /// Returns the primary names of the directives in the file and on the command line.
+    pub fn declared_names(&self) -> Vec<&'static str> {
+        self.runtime.declared.lock().iter().copied().collect()
     }
 
     /// Returns `true` if the value of this directive must be redacted in logs and `MONITOR`.

@@ -30,6 +30,27 @@ pub fn shareable_name(name: &[u8]) -> Option<&'static str> {
     (is_listed && !is_local).then_some(name)
 }
 
+/// Returns what to do if a directive of a node differs from the shared configuration, as a sentence
+/// without its period.
+pub fn remedy_for_overridden(name: &str) -> &'static str {
+    match name {
+        "requirepass" => {
+            "If the shared password is right, put it into requirepass and restart the node. \
+             Otherwise replace it with `ACL SETUSER default resetpass >PASSWORD`"
+        }
+        "aclfile" => {
+            "Change the users with ACL SETUSER or DELUSER, or update the file with ACL SAVE"
+        }
+        "user" => {
+            "Change the users with ACL SETUSER or DELUSER, or update the file with CONFIG REWRITE"
+        }
+        "cluster-consistency" | "group-consistency" | "cluster-copies-min" => {
+            "Change it with `tsubame cluster consistency`, or correct it and restart the node"
+        }
+        _ => "Change it for all nodes with CONFIG SET, or update the file with CONFIG REWRITE",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

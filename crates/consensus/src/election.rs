@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tsubame_cluster::{NodeId, TermStart};
 
+use crate::health::Health;
 use crate::message::Status;
 use crate::metadata::{Member, Shard, Update};
 
@@ -39,6 +40,7 @@ pub(crate) struct Election {
 pub(crate) struct Confirmation {
     /// An offset that includes everything that had committed at the restart.
     goal: Option<u64>,
+    started_ms: Option<u64>,
 }
 
 /// The inputs of an election.
@@ -47,10 +49,15 @@ pub(crate) struct Context<'a> {
     pub(crate) copies_min: usize,
     pub(crate) own: &'a Status,
     pub(crate) answers: &'a Answers,
+    pub(crate) health: &'a Health,
+    /// Every member of a group without persistence has restarted, so no data can be left.
+    pub(crate) is_empty_cache: bool,
     /// Gossip has flagged the primary as failed.
     pub(crate) is_primary_flagged: bool,
     /// The host of the primary refuses connections, so its process has probably ended.
     pub(crate) is_primary_refusing: bool,
+    /// The primary has asked this node to take over, and is about to exit.
+    pub(crate) is_primary_leaving: bool,
     /// This node receives a snapshot or the replication stream.
     pub(crate) is_linked: bool,
     /// `CLUSTER FAILOVER` has asked this node to take over.
@@ -81,9 +88,10 @@ impl Election {
             self.linked_ms = now_ms;
         }
         self.is_suspecting = self.has_primary_failed(cx);
-        let is_requested = cx
-            .members_since(now_ms.saturating_sub(timeout_ms / 2))
-            .any(|peer| peer.suspected_term == Some(record.term));
+        let is_requested = own.fault.is_none()
+            && cx
+                .members_since(now_ms.saturating_sub(timeout_ms / 2))
+                .any(|peer| peer.fault.is_none() && peer.suspected_term == Some(record.term));
         if !self.is_suspecting && !is_requested && !cx.is_manual {
             self.started_ms = None;
             return None;
@@ -96,8 +104,8 @@ impl Election {
         let me = own.member().filter(|_| own.is_electable && may_run)?;
         if own.is_unconfirmed || !record.has_all_writes(&me) {
             // A shard without slots has no data to lose, and an asynchronous one may lose some.
-            let is_best_remnant = cx.copies_min == 0
-                && record.members.iter().all(|member| cx.is_lost(member))
+            let is_best_remnant = (cx.copies_min == 0 || cx.is_empty_cache)
+                && cx.is_data_lost()
                 && cx.has_best_history(started_ms);
             let is_due = (record.slots.is_empty() || is_best_remnant) && waited_ms >= RANK_DELAY_MS;
             return own.candidate().filter(|_| is_due).map(Update::AcceptLoss);
@@ -107,12 +115,20 @@ impl Election {
         }
         let peers = || cx.members_since(started_ms).filter(|peer| peer.is_electable);
         let prefixes = peers().filter(|peer| peer.offset <= own.offset);
-        let members: BTreeSet<Member> = prefixes.filter_map(Status::member).chain([me]).collect();
+        let mut members: BTreeSet<Member> =
+            prefixes.filter_map(Status::member).chain([me]).collect();
+        let is_well = |member: &Member| {
+            let is_leaving = cx.is_primary_leaving && *member == record.primary.member;
+            !is_leaving && !cx.health.is_sicker(&member.node)
+        };
+        if members.iter().filter(|it| is_well(it)).count() >= record.copies_needed(cx.copies_min) {
+            members.retain(is_well);
+        }
         let is_better = |peer: &&Status| {
             peer.allows_failover
                 && !peer.is_unconfirmed
                 && peer.claimed_term != Some(record.term)
-                && cx.rank(peer) > cx.rank(own)
+                && (peer.fault.is_none(), cx.rank(peer)) > (own.fault.is_none(), cx.rank(own))
         };
         let rank = if cx.is_manual { 0 } else { peers().filter(is_better).count() as u64 };
         let has_copies = members.len() >= record.copies_needed(cx.copies_min);
@@ -140,7 +156,8 @@ impl Election {
             });
         let is_cut_off = cx.now_ms.saturating_sub(self.linked_ms) > 2 * cx.timeout_ms;
         let is_flagged = cx.is_primary_flagged && cx.now_ms - self.observed_ms > cx.timeout_ms;
-        has_resigned || is_cut_off || is_flagged || self.is_primary_silent(cx)
+        let is_sick = cx.health.is_sicker(&cx.record.primary.member.node);
+        has_resigned || is_sick || is_cut_off || is_flagged || self.is_primary_silent(cx)
     }
 
     /// A successor has to wait out its promise in any case, which takes half the node timeout.
@@ -157,7 +174,8 @@ impl Election {
         let allies = cx.peers_since(since_ms).filter(|it| it.suspected_term == Some(self.term));
         let has_copies = allies.count() + 1 >= cx.record.copies_needed(cx.copies_min);
         let is_gone = cx.is_primary_flagged || cx.record.members.iter().all(|it| cx.is_lost(it));
-        cx.is_manual || self.is_suspecting && (has_copies || is_gone)
+        let is_sick = cx.health.is_sicker(&cx.record.primary.member.node);
+        cx.is_manual || self.is_suspecting && (has_copies || is_gone || is_sick)
     }
 }
 
@@ -166,6 +184,10 @@ impl Confirmation {
     /// writes, or none of them is left. `is_known` is `false` for a node that has been forgotten.
     pub(crate) fn poll(&mut self, cx: &Context<'_>, is_known: impl Fn(&NodeId) -> bool) -> bool {
         let witnesses = cx.members_since(cx.now_ms.saturating_sub(cx.timeout_ms));
+        // A sick node may never be able to send its log, so it soon counts as if it were down.
+        let is_patient = cx.now_ms < *self.started_ms.get_or_insert(cx.now_ms) + 2 * cx.timeout_ms;
+        let is_blocking = |it: &Status| cx.health.is_sicker(&it.node) && it.offset > cx.own.offset;
+        let witnesses = witnesses.filter(|it| is_patient || !is_blocking(it));
         // Under load, the other logs are always ahead. An earlier length is sufficient.
         self.goal = witnesses.map(|it| it.offset).max().into_iter().chain(self.goal).min();
         let mut others = cx.record.holders().filter(|it| it.node != cx.own.node);
@@ -175,6 +197,11 @@ impl Confirmation {
 }
 
 impl Context<'_> {
+    /// Returns `true` if no copy with all committed writes is left.
+    pub(crate) fn is_data_lost(&self) -> bool {
+        self.record.holders().all(|member| self.is_lost(member))
+    }
+
     fn answer_of(&self, node: &NodeId) -> Option<(&Status, u64)> {
         match *node == self.own.node {
             true => Some((self.own, self.now_ms)),
@@ -213,7 +240,8 @@ impl Context<'_> {
     /// Returns `true` if there are nodes that allow a failover, but all of them first need data
     /// that only a primary can send them.
     fn needs_interim_primary(&self, since_ms: u64) -> bool {
-        let mut candidates = self.peers_since(since_ms).filter(|it| it.allows_failover).peekable();
+        let may_run = |it: &&Status| it.allows_failover && !self.health.is_sicker(&it.node);
+        let mut candidates = self.peers_since(since_ms).filter(may_run).peekable();
         let lacks_data = |it: &Status| {
             it.member().is_some_and(|member| !self.record.has_all_writes(&member))
                 || it.is_unconfirmed && it.offset < self.own.offset
@@ -228,9 +256,7 @@ impl Context<'_> {
         let all = || self.peers_since(since_ms).chain([self.own]);
         let written = all().filter_map(|it| start(it).filter(|start| it.offset > start.offset));
         let last_term = written.map(|start| start.term).max().unwrap_or(0);
-        // An earlier build reports no ID.
-        let has_ids = all().all(|it| !it.replication_id.is_empty());
-        let history = |it| start(it).filter(|_| has_ids).map(|start| start.term >= last_term);
+        let history = |it| start(it).map(|start| start.term >= last_term);
         let rank = |it| (history(it), self.rank(it));
         all().all(|it| rank(it) <= rank(self.own))
     }

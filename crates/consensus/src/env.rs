@@ -15,7 +15,7 @@ pub(crate) use openraft::impls::TokioRuntime as RaftRuntime;
 pub(crate) use rand::random;
 pub(crate) use tokio::sync::watch;
 pub(crate) use tsubame_base::sys::{monotonic_ms, set_clock_offset, system_ms, unix_ms};
-pub(crate) use tsubame_cluster::bus::RpcStream;
+pub(crate) use tsubame_cluster::bus::{RpcStream, probe_port};
 
 /// A file that is overwritten in place.
 pub(crate) struct RecordFile(File);

@@ -2,7 +2,8 @@
 //!
 //! In this crate a *shard* is a primary with its replicas. The modules form three layers:
 //!
-//! - `metadata`, `shared`, `term`, `stalls`, `election` and `clock` contain the rules, without I/O.
+//! - `metadata`, `shared`, `term`, `stalls`, `health`, `election` and `clock` contain the rules,
+//!   without I/O.
 //! - `raft`, `rpc` and `file` replicate, transfer and store the metadata.
 //! - `node` connects them to the server, through [`Consensus`] and [`Host`].
 //!
@@ -16,6 +17,7 @@ mod election;
 mod env;
 mod error;
 mod file;
+mod health;
 mod message;
 mod metadata;
 mod node;
@@ -30,6 +32,7 @@ mod term;
 mod tests;
 
 pub use error::ConsensusError;
+pub use health::Fault;
 pub use message::Origin;
 pub use metadata::{Change, Member, Metadata, Mode};
 pub use node::{

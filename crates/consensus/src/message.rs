@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tsubame_cluster::NodeId;
 
+use crate::health::Fault;
 use crate::metadata::{Candidate, Change, Member, Metadata};
 use crate::raft::RaftRequest;
 use crate::shared::{Blob, Section};
@@ -30,8 +31,8 @@ pub(crate) enum Request {
     Read,
     /// For the leader. Returns whether the change had an effect, and the [`Metadata`] after it.
     Propose(Change),
-    /// For any voter, which sends it on as `Propose`. Returns the [`Metadata`] after it.
-    Relay(Change),
+    /// For any node, which sends it on as `Propose` or `Read`. Returns the [`Metadata`] after it.
+    Relay(Option<Change>),
     /// For the leader. Returns `()`.
     SetVoters(BTreeSet<NodeId>),
     /// For a node that is to become a voter. Returns the [`Member`] for its Raft log.
@@ -52,7 +53,6 @@ pub(crate) struct Heartbeat {
     /// In a response: the sender grants the primary a lease.
     pub(crate) has_promised: bool,
     /// The length of that promise, if it is not the lease period that the primary knows.
-    #[serde(default)]
     pub(crate) promise_ms: Option<u64>,
 }
 
@@ -66,15 +66,22 @@ pub(crate) struct Status {
     pub(crate) incarnation: Option<u64>,
     /// The incarnation of its Raft log, if it has one.
     pub(crate) voter: Option<u64>,
+    /// It leads a majority of the voters.
+    pub(crate) is_leader: bool,
     /// The revision of its metadata, or 0 if it has none.
     pub(crate) revision: u64,
     pub(crate) offset: u64,
     /// Its replication ID, which names the term of its log.
-    #[serde(default)]
     pub(crate) replication_id: String,
     pub(crate) is_electable: bool,
+    pub(crate) fault: Option<Fault>,
+    /// The nodes of its shard whose client ports it cannot reach.
+    pub(crate) closed_ports: Vec<NodeId>,
+    /// See [`crate::Host::has_long_command`].
+    pub(crate) has_long_command: bool,
+    /// It has started without metadata, and has not been ready yet.
+    pub(crate) is_joining: bool,
     /// It has restarted, and no other node has confirmed yet that its log is complete.
-    #[serde(default)]
     pub(crate) is_unconfirmed: bool,
     pub(crate) allows_failover: bool,
     /// The term in which it is the primary, or is about to be.
@@ -82,27 +89,21 @@ pub(crate) struct Status {
     /// The same, once it acts as the primary.
     pub(crate) active_term: Option<u64>,
     /// It acts as the primary, and has committed the log of its election.
-    #[serde(default)]
     pub(crate) has_committed: bool,
     /// The Unix time in milliseconds that it uses.
-    #[serde(default)]
     pub(crate) clock_ms: Option<u64>,
     /// That time is known to be the clock of its shard.
-    #[serde(default)]
     pub(crate) is_clock_measured: bool,
     /// The term whose primary it considers failed.
     pub(crate) suspected_term: Option<u64>,
     /// It has been asked to take over, and has not finished.
-    #[serde(default)]
     pub(crate) is_taking_over: bool,
     /// It takes part in no slot migration and no failover by gossip.
     pub(crate) is_settled: bool,
     /// While the strong mode is being enabled: the mode version, and a hash of the slot owners.
     pub(crate) frozen_topology: Option<(u64, u64)>,
     /// For each [`Section`], the version of the shared configuration that the node uses.
-    #[serde(default)]
     pub(crate) shared_applied: [u64; 3],
-    #[serde(default)]
     pub(crate) group: Option<GroupStatus>,
 }
 
@@ -113,6 +114,10 @@ pub(crate) struct GroupStatus {
     pub(crate) sentinel_port: u16,
     /// The number of nodes that it knows, including itself.
     pub(crate) known_nodes: usize,
+    /// It does not have `replica-priority 0`.
+    pub(crate) has_priority: bool,
+    /// See [`crate::Host::is_persistent`].
+    pub(crate) is_persistent: bool,
     /// It knows a node that owns the slots.
     pub(crate) is_founded: bool,
     /// `None` while the data is being loaded at startup.
@@ -156,12 +161,14 @@ impl Payload for Request {
         match self {
             Self::Heartbeat(heartbeat) => heartbeat.needs_authentication(),
             Self::Raft(_, request) => request.needs_authentication(),
-            Self::Propose(change) | Self::Relay(change) => change.needs_authentication(),
+            Self::Propose(change) | Self::Relay(Some(change)) => change.needs_authentication(),
             Self::PrepareVoter(metadata) => metadata.needs_authentication(),
             Self::EntryNames(_) => true,
-            Self::Read | Self::SetVoters(_) | Self::CreateGroup { .. } | Self::Failover { .. } => {
-                false
-            }
+            Self::Read
+            | Self::Relay(None)
+            | Self::SetVoters(_)
+            | Self::CreateGroup { .. }
+            | Self::Failover { .. } => false,
         }
     }
 }

@@ -13,6 +13,9 @@ use tsubame_cluster::{NodeId, SlotSet};
 
 use crate::shared::{SharedChange, SharedConfig};
 
+pub(crate) const VOTERS_MIN: usize = 3;
+pub(crate) const VOTERS_MAX: usize = 5;
+
 /// The committed state of the consensus group. Of two copies, the higher revision is the newer one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
@@ -31,6 +34,7 @@ pub struct Metadata {
     /// 0 in an asynchronous replication group, whose primary waits for no replica.
     pub copies_min: usize,
     pub(crate) voters: BTreeSet<Member>,
+    pub(crate) voter_choice: Option<VoterChoice>,
     /// By shard ID. Outside the strong mode, these are the last records that were in effect.
     pub(crate) shards: BTreeMap<NodeId, Shard>,
     #[serde(default)]
@@ -43,6 +47,15 @@ pub enum Mode {
     /// The nodes stop changing the topology, so that it can be recorded.
     Enabling,
     Strong,
+}
+
+/// The last choice of voters by an operator or a tool.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct VoterChoice {
+    /// [`Metadata::members_of_large_shards`] at that time.
+    pub(crate) candidates: BTreeSet<NodeId>,
+    /// The nodes that lost their votes.
+    pub(crate) replaced: BTreeSet<NodeId>,
 }
 
 /// One unbroken copy of a shard's data or, for a voter, of the Raft log.
@@ -128,6 +141,10 @@ pub enum Change {
         lease_ms: u64,
     },
     Share(SharedChange),
+    /// Records that the operator is choosing the voters.
+    ChooseVoters {
+        replaced: BTreeSet<NodeId>,
+    },
 }
 
 /// A change to the record of one shard.
@@ -158,6 +175,7 @@ impl Metadata {
             lease_ms: 0,
             copies_min,
             voters: BTreeSet::new(),
+            voter_choice: None,
             shards: BTreeMap::new(),
             shared: Arc::default(),
         }
@@ -166,6 +184,12 @@ impl Metadata {
     /// Returns the record of a shard, if the strong mode is in effect.
     pub(crate) fn shard(&self, id: &NodeId) -> Option<&Shard> {
         self.shards.get(id).filter(|_| self.mode == Mode::Strong)
+    }
+
+    /// Returns the nodes of the in-sync sets that could survive two failures with a majority.
+    pub(crate) fn members_of_large_shards(&self) -> BTreeSet<NodeId> {
+        let large = self.shards.values().filter(|it| it.members.len() >= VOTERS_MAX);
+        large.flat_map(|it| &it.members).map(|member| member.node).collect()
     }
 
     pub(crate) fn change_mode(&self, mode: Mode) -> Change {
@@ -190,6 +214,10 @@ impl Metadata {
     fn try_apply(&mut self, change: Change, revision: u64) -> Option<()> {
         match change {
             Change::Create(_) => return None,
+            Change::ChooseVoters { replaced } => {
+                self.voter_choice =
+                    Some(VoterChoice { candidates: self.members_of_large_shards(), replaced });
+            }
             Change::Share(change) => Arc::make_mut(&mut self.shared).apply(change)?,
             Change::Configure { mode_version, mode, copies_min } => {
                 let is_valid = mode == self.mode

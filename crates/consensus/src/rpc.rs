@@ -18,7 +18,7 @@ use tsubame_cluster::bus::BusHost;
 use tsubame_cluster::{ClusterHandle, NodeId};
 
 use crate::ConsensusError;
-use crate::env::RpcStream;
+use crate::env::{RpcStream, probe_port};
 use crate::message::{Payload, Request};
 
 const FRAME_BYTES_MAX: usize = 64 << 20;
@@ -84,8 +84,7 @@ impl Transport {
         };
         while is_allowed() {
             let request = timeout(IDLE_TIMEOUT, stream.receive(FRAME_BYTES_MAX)).await??;
-            // A node whose workers hang must appear as failed.
-            if !is_allowed() || self.bus.is_stalled() {
+            if !is_allowed() {
                 break;
             }
             let response =
@@ -96,6 +95,16 @@ impl Transport {
             timeout(IDLE_TIMEOUT, stream.send(&response)).await??;
         }
         Ok(())
+    }
+
+    /// Returns `false` if a replica could not connect to the client port of the node.
+    pub(crate) async fn probe(&self, node: NodeId, time_limit: Duration) -> bool {
+        let address = self.cluster.read(|cluster| {
+            let address = &cluster.node(cluster.find(&node)?).address;
+            Some((address.ip.clone(), address.data_port(cluster.settings().tls_replication)))
+        });
+        let Some(address) = address else { return false };
+        matches!(timeout(time_limit, probe_port(self.source, address)).await, Ok(Ok(())))
     }
 
     pub(crate) fn close_idle_connections(&self) {

@@ -59,9 +59,19 @@ struct Progress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Link {
     Online,
+    /// Online, and the node runs a long command.
+    Busy,
+    /// Online, but the node could not take over.
+    Sick,
     Offline,
     /// The node has reported another incarnation.
     Gone,
+}
+
+impl Link {
+    fn is_online(self) -> bool {
+        !matches!(self, Self::Offline | Self::Gone)
+    }
 }
 
 impl Term {
@@ -190,7 +200,7 @@ impl Term {
         link_of: impl Fn(&Member) -> Link,
     ) -> Option<BTreeSet<Member>> {
         self.awaited.clone().into_iter().for_each(|member| _ = self.progress(member, now_ms));
-        self.replicas.retain(|it, _| self.awaited.contains(it) || link_of(it) == Link::Online);
+        self.replicas.retain(|it, _| self.awaited.contains(it) || link_of(it).is_online());
         let committed = if self.is_async() { 0 } else { self.committed() };
         let required = Some(committed.max(self.start_offset));
         let mut failed = BTreeSet::new();
@@ -225,9 +235,9 @@ impl Term {
         (has_failure || members != self.record.members).then_some(members)
     }
 
-    /// Adds the replicas to `failed` that have stalled too often, if the shard can spare them. A
-    /// replica is compared with the other members, so that a slow network or slow disks on all nodes
-    /// remove none.
+    /// Adds the replicas to `failed` that are sick, stall for a long command or have stalled too
+    /// often, if the shard can spare them. A replica is compared with the other members, so that a
+    /// slow network or slow disks on all nodes remove none.
     fn review_stalls(
         &mut self,
         (now_ms, timeout_ms): (u64, u64),
@@ -243,9 +253,11 @@ impl Term {
             let others = self.replicas.iter().filter(|(other, _)| is_other(other));
             let lags = others.map(|(_, it)| it.delay_ms(now_ms).max(it.lag_ms.unwrap_or(0)));
             let (count, best_ms) = (lags.clone().count(), lags.min().unwrap_or(0));
-            if link_of(member) != Link::Online
-                || progress.delay_ms(now_ms) <= STALL_MS.max(2 * best_ms)
-            {
+            let (link, is_spare) = (link_of(member), count + 1 >= copies_needed.max(2));
+            if link == Link::Sick && is_spare {
+                failed.insert(*member);
+            }
+            if !link.is_online() || progress.delay_ms(now_ms) <= STALL_MS.max(2 * best_ms) {
                 let stalls = self.stalls.get_mut(&member.node);
                 if stalls.is_some_and(|it| {
                     !it.is_on_probation(now_ms, timeout_ms) && !it.decay(elapsed_ms)
@@ -258,7 +270,9 @@ impl Term {
             let waited_ms =
                 if self.copies_min > 0 && self.awaited.contains(member) { elapsed_ms } else { 0 };
             stalls.record(now_ms, waited_ms, timeout_ms);
-            if stalls.are_excessive(timeout_ms) && count + 1 >= copies_needed.max(2) {
+            if is_spare
+                && (stalls.are_excessive(timeout_ms) || link == Link::Busy && self.copies_min > 0)
+            {
                 failed.insert(*member);
             }
         }
@@ -297,7 +311,7 @@ impl Progress {
             (self.lag_ms, self.goal, self.goal_ms) =
                 (Some(age(self.goal_ms)), Some(log_end), now_ms);
         }
-        if link == Link::Online || self.acked.is_none() {
+        if link.is_online() || self.acked.is_none() {
             self.connected_ms = now_ms;
         }
         link != Link::Gone

@@ -29,8 +29,11 @@ use tsubame_storage::keyspace::Keyspace;
 /// Returns the text of CLUSTER INFO.
 pub(in crate::commands) fn info_text(server: &Server, cluster: &ClusterHandle) -> String {
     let report = server.consensus.get().and_then(|consensus| consensus.report());
+    let differences = crate::node::shared_config::LocalConfig::of(server).differences(server);
+    let overridden = Vec::from_iter(differences).join(",");
     cluster.with(|cluster, _| describe::info(cluster))
-        + &report.map_or(String::new(), |it| it.to_string())
+        + &report
+            .map_or(String::new(), |it| format!("{it}cluster_overridden_settings:{overridden}\r\n"))
 }
 
 static CLUSTER: CommandSpec = CommandSpec {

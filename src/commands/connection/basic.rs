@@ -112,6 +112,11 @@ fn ping(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.bulk(args.get(1).unwrap_or_default());
         return Ok(());
     }
+    if cx.server.strong().is_some_and(|it| it.is_down())
+        && !cx.client.flags.intersects(ClientFlags::REPLAY)
+    {
+        return Err(cx.server.no_lease_error());
+    }
     match args.get(1) {
         Some(text) => cx.reply.bulk(text),
         None => cx.reply.simple("PONG"),

@@ -86,16 +86,17 @@ fn auth(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             (DEFAULT_USER.as_bytes(), password)
         }
     };
-    if user != MEMBER_USER.as_bytes() || !cx.server.is_group() {
+    if user != MEMBER_USER.as_bytes() || !member_auth::is_accepted(cx.server) {
         authenticate(cx, args.at(0), user, password)?;
+        cx.reply.ok();
     } else if password == CHALLENGE_REQUEST.as_bytes() {
         cx.reply.simple(&member_auth::challenge(cx.client));
-        return Ok(());
-    } else if member_auth::log_in(cx.server, cx.client, password).is_none() {
+    } else if let Some(proof) = member_auth::log_in(cx.server, cx.client, password) {
+        cx.reply.simple(&proof);
+    } else {
         log_auth_failure(cx, user, args.at(0));
         return Err(CommandError::WrongPass);
     }
-    cx.reply.ok();
     Ok(())
 }
 

@@ -168,6 +168,11 @@ fn pairs<'a>(args: &Args<'a>) -> Option<Vec<(&'a [u8], &'a [u8])>> {
 
 fn config_rewrite(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.server.config.rewrite(false).map_err(|error| CommandError::text(error.to_string()))?;
+    let local = crate::node::shared_config::LocalConfig::of(cx.server);
+    local.record_settings(cx.server);
+    if cx.server.config.aclfile.is_empty() {
+        local.record_users(cx.server.users.all());
+    }
     tracing::info!("CONFIG REWRITE executed with success.");
     cx.reply.ok();
     Ok(())

@@ -328,11 +328,6 @@ fn check_disk(Server { status, config, .. }: &Server) -> CommandResult {
     Ok(())
 }
 
-/// Returns `true` if a request that names no command looks like a line of an HTTP request.
-pub(super) fn is_http(args: &Args<'_>) -> bool {
-    args.is(0, "post") || args.is(0, "host:")
-}
-
 /// Returns the error for a request that names no command or subcommand.
 #[cold]
 pub(super) fn lookup_error(identity: Identity, args: &Args<'_>) -> CommandError {

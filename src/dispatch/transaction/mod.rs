@@ -424,6 +424,9 @@ impl Executor {
         if !self.is_time_slice_over(now, extra_us) || isolation == Isolation::Pinned {
             return Ok(());
         }
+        if self.effects.locks.covers_keyspace {
+            self.server.status.record_long_barrier();
+        }
         // No other transaction is suspended while this one covers the keyspace, so there is room.
         let released = if self.can_become_long() { self.release_latches() } else { Ok(()) };
         match released {

@@ -256,19 +256,10 @@ fn rejection_reply(server: &Server, socket: &Socket, is_over_limit: bool) -> Opt
 
 /// Returns the error for a new connection that `protected-mode` rejects.
 pub(super) fn protected_mode_reply(server: &Server, socket: &Socket) -> Option<&'static [u8]> {
-    let config = &server.config;
-    let is_protected = config.protected_mode.get() && server.users.is_default_nopass();
-    let peer = socket.tcp().filter(|_| is_protected)?.peer_addr().ok()?;
-    (!peer.ip().to_canonical().is_loopback()).then_some(PROTECTED_MODE_ERROR)
+    server.protected_mode_reply(|| socket.tcp()?.peer_addr().ok())
 }
 
 pub(super) const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
-
-const PROTECTED_MODE_ERROR: &[u8] =
-    b"-DENIED Tsubame is running in protected mode because protected mode is \
-enabled and no password is set for the default user. In this mode connections are only accepted \
-from the loopback interface. To connect from elsewhere, set a password with 'requirepass', or \
-switch protected mode off with 'protected-mode no' if no untrusted host can reach the port.\r\n";
 
 fn set_keepalive(socket: &Socket, seconds: i64) {
     let Some(tcp) = socket.tcp() else { return };

@@ -1,7 +1,7 @@
 //! TLS handshakes. Each takes up to a millisecond, so a loop iteration runs only a few. Existing
 //! clients then stay responsive when thousands of new ones connect at once.
 
-use tsubame_acl::{Credential, DenialContext, DenialEvent, DenialKind};
+use tsubame_acl::{Credential, DenialKind};
 use tsubame_base::sys::os::Ready;
 use tsubame_transport::socket::Socket;
 use tsubame_transport::tls::{log_refusal, user_names};
@@ -86,15 +86,8 @@ impl EventLoop {
         {
             conn.client.log_in(account, Credential::Certificate);
         } else if let Some(name) = names.into_iter().next() {
-            let denial = DenialEvent {
-                kind: DenialKind::Certificate,
-                context: DenialContext::Toplevel,
-                object: Vec::new(),
-                user: name,
-                client: describe_client(server, &conn.client.info, self.executor.now_ms),
-                at_ms: self.executor.now_ms,
-            };
-            server.users.log.add(denial, server.config.acllog_max_len.get() as usize);
+            let client = describe_client(server, &conn.client.info, self.executor.now_ms);
+            server.log_failed_login(DenialKind::Certificate, b"", &name, client);
         }
     }
 }

@@ -4,8 +4,10 @@
 //! The module of each section defines its entries. Commands edit them, and `service` applies them.
 
 pub mod functions;
+mod overridden;
 mod service;
 pub mod settings;
 pub mod users;
 
+pub use overridden::LocalConfig;
 pub(super) use service::start;

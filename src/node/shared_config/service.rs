@@ -1,5 +1,6 @@
 //! The task that compares the server with the shared configuration, and corrects differences.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use tokio::time::timeout;
 use tsubame_consensus::{Consensus, Section, SharedConfig};
 
 use super::functions::SharedFunctions;
+use super::overridden::{LocalConfig, check_password, check_saved_password};
 use super::settings::SharedSettings;
 use super::users::SharedUsers;
 use crate::dispatch::{Executor, under_barrier};
@@ -22,22 +24,31 @@ const INTERVAL_MAX: Duration = Duration::from_millis(250);
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Applies the saved users and settings, and starts the tasks. No worker may be running yet.
-pub(in crate::node) fn start(server: &Arc<Server>, consensus: &Arc<Consensus>) {
+/// Fails if the node would accept clients without a password despite `requirepass`.
+pub(in crate::node) fn start(server: &Arc<Server>, consensus: &Arc<Consensus>) -> io::Result<()> {
+    let local = LocalConfig::of(server);
+    local.record_users(server.users.all());
+    local.record_settings(server);
+    let ignores_users = server.config.cluster_ignore_shared_users.get();
+    if !ignores_users {
+        check_saved_password(server, consensus)?;
+    }
     let shared = consensus.shared_config();
     if let Some(entries) = shared.get(Section::Settings) {
         SharedSettings::decode(entries).apply(server, &shared);
     }
-    let ignores_users = server.config.cluster_ignore_shared_users.get();
     if ignores_users {
         tracing::warn!("This node uses its own users, because cluster-ignore-shared-users is set");
     } else if let Some(entries) = shared.get(Section::Users) {
         SharedUsers::decode(server, entries).apply(server);
     }
+    local.log_differences(server);
     // Each section has a task, so that libraries that wait for a quorum do not delay a revocation.
     for section in Section::ALL.into_iter().filter(|it| *it != Section::Users || !ignores_users) {
         let (server, queued) = (server.clone(), Arc::default());
         consensus.spawn(Reconciler { server, consensus: consensus.clone(), section, queued }.run());
     }
+    Ok(())
 }
 
 #[derive(Clone)]
@@ -59,10 +70,13 @@ enum Desired {
 impl Reconciler {
     async fn run(self) {
         let (mut shared, mut desired) = (Arc::<SharedConfig>::default(), None);
-        let mut interval = INTERVAL_MIN;
+        let (mut interval, mut reported) = (INTERVAL_MIN, 0);
         loop {
             let previous = std::mem::replace(&mut shared, self.consensus.shared_config());
             if previous.get(self.section) != shared.get(self.section) {
+                if self.section == Section::Users && !previous.has_been_used() {
+                    self.exit_if_opened();
+                }
                 let (this, shared) = (self.clone(), shared.clone());
                 let decoded = tokio::task::spawn_blocking(move || this.decode(&shared));
                 desired = decoded.await.expect("decoding does not panic").map(Arc::new);
@@ -74,9 +88,25 @@ impl Reconciler {
             };
             if is_applied {
                 self.consensus.record_applied(self.section, shared.version);
+                if desired.is_some()
+                    && std::mem::replace(&mut reported, shared.version) != shared.version
+                {
+                    LocalConfig::of(&self.server).log_differences(&self.server);
+                }
             }
             _ = timeout(delay, self.consensus.shared_config_changed(&shared)).await;
             interval = INTERVAL_MAX.min(2 * interval);
+        }
+    }
+
+    /// A node that starts empty learns the shared users only when it joins. `CLUSTER SHARE USERS`
+    /// does not stop a node that has data.
+    fn exit_if_opened(&self) {
+        if (self.server.is_group() || !self.server.engine.store.has_keys())
+            && let Err(error) = check_password(&self.server, &self.consensus)
+        {
+            tracing::error!("Fatal: {error}");
+            std::process::exit(1);
         }
     }
 

@@ -66,6 +66,8 @@ pub struct Aof {
     base_bytes: AtomicU64,
     /// The number of fsyncs that took long enough to delay the next one.
     delayed_syncs: AtomicU64,
+    /// The monotonic time at which the syncer began I/O that replies may wait for, or 0.
+    blocked_since_ms: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -89,6 +91,14 @@ pub struct AofSizes {
 }
 
 impl Aof {
+    /// Returns for how long replies have been waiting for one operation of the syncer, or 0.
+    pub fn blocked_for_ms(&self) -> u64 {
+        match self.blocked_since_ms.load(Ordering::Relaxed) {
+            0 => 0,
+            since_ms => tsubame_base::sys::monotonic_ms().saturating_sub(since_ms),
+        }
+    }
+
     /// Returns `true` if writes are being appended to the AOF.
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Acquire)

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
 
-use tsubame_base::sys::{error_text, unix_ms};
+use tsubame_base::sys::{error_text, monotonic_ms, unix_ms};
 use tsubame_config::AppendFsync;
 use tsubame_storage::aof::manifest::Manifest;
 
@@ -85,9 +85,12 @@ impl AofSyncer {
     pub(super) fn run(mut self) {
         self.waker.register_current_thread();
         loop {
+            self.set_blocking(self.is_fsync_always());
             let should_stop = self.handle_requests();
+            self.set_blocking(true);
             let is_written = self.write();
             if !self.is_fsync_always() {
+                self.set_blocking(false);
                 // Replies may be waiting for a write that their worker left to this thread.
                 let server = &self.server;
                 server
@@ -97,9 +100,11 @@ impl AofSyncer {
                 tracing::debug!("Could not add a guard to the AOF, will retry: {error}");
             }
             if should_stop {
+                self.set_blocking(false);
                 return self.shutdown();
             }
             self.sync_if_due();
+            self.set_blocking(false);
             if !is_written {
                 std::thread::sleep(RETRY_INTERVAL);
             } else if !self.is_fsync_always()
@@ -108,6 +113,12 @@ impl AofSyncer {
                 std::thread::park_timeout(self.park_duration());
             }
         }
+    }
+
+    /// Records whether replies may wait for the I/O that follows.
+    fn set_blocking(&self, is_blocking: bool) {
+        let since_ms = if is_blocking { monotonic_ms() } else { 0 };
+        Persistence::of(&self.server).aof.blocked_since_ms.store(since_ms, Ordering::Relaxed);
     }
 
     /// Runs `f` with the writer locked. Workers use the writer too, so `f` should be short.

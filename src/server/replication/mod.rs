@@ -373,6 +373,8 @@ pub struct Replication {
     /// The database that is selected at the current position in the primary's stream.
     selected_db: AtomicU16,
     keeps_backlog: AtomicBool,
+    /// The operator has chosen `repl-backlog-size`.
+    pub is_backlog_size_set: AtomicBool,
     /// A continuous backup records the replication ID. The log then stays enabled between its
     /// timelines, so that an offset always identifies a state of the data.
     pub is_backed_up: AtomicBool,
@@ -428,6 +430,7 @@ impl Default for Replication {
             disconnected_readers: Mutex::default(),
             selected_db: AtomicU16::new(0),
             keeps_backlog: AtomicBool::new(false),
+            is_backlog_size_set: AtomicBool::new(false),
             is_backed_up: AtomicBool::new(false),
             keepalive_range: Mutex::default(),
             ack_notify: Notify::new(),

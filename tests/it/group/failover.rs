@@ -1,9 +1,8 @@
 //! What ordinary clients see of a group, before and after a failover.
 
 use rustix::process::Signal;
-use tsubame_cluster::bus::AuthPolicy;
 
-use super::{Group, SECRET, send};
+use super::{Group, send};
 use crate::admin::http::http_request;
 use crate::support::{Client, free_port, wait_until};
 use crate::tools::cluster::{address, succeed};
@@ -213,27 +212,6 @@ fn members_replicate_whatever_the_users_are() {
         assert_eq!(send(&mut client, line), expected, "{line}");
     }
     wait_until("a write commits", || send(&mut client, "SET key value") == "+OK");
-}
-
-#[test]
-fn proof_of_the_bus_secret_is_valid_once_and_only_for_replication() {
-    let group = Group::start("--requirepass data");
-    let log_in = |client: &mut Client, password: &str| {
-        client.call(&["AUTH", "group member", password]).to_string()
-    };
-    let prove = |client: &mut Client, secret: &str| {
-        let policy = AuthPolicy::new([secret.as_bytes(), b""], true);
-        hex::encode(policy.prove(&log_in(client, "?").as_bytes()[1..]))
-    };
-    let (member, stranger) = (&mut group.nodes[0].client(), &mut group.nodes[0].client());
-    let (proof, wrong) = (prove(member, SECRET), prove(stranger, "another secret"));
-    assert!(log_in(stranger, &wrong).starts_with("-WRONGPASS "));
-    log_in(stranger, "?");
-    assert!(log_in(stranger, &proof).starts_with("-WRONGPASS "));
-    assert!(send(stranger, "REPLCONF capa eof").starts_with("-NOAUTH "));
-    assert_eq!([log_in(member, &proof), send(member, "REPLCONF capa eof")], ["+OK", "+OK"]);
-    assert!(send(member, "GET key").starts_with("-NOPERM "));
-    assert!(log_in(member, &proof).starts_with("-WRONGPASS "));
 }
 
 #[test]

@@ -14,6 +14,7 @@ fn invalid_settings_are_explained() {
         (format!("{valid} --group-members a:1,b:1,b:1"), "at least three"),
         (format!("{valid} --cluster-enabled yes"), "not allowed in cluster mode"),
         (format!("{valid} --replicaof a 1"), "elects its primary"),
+        (format!("{valid} --port 0 --tls-port 1 --tls-replication yes"), "requires tls-cluster"),
     ] {
         let output = Server::startup_error(&options.split(' ').collect::<Vec<_>>());
         assert!(output.contains(problem), "{options}: {output}");
@@ -185,4 +186,39 @@ fn running_server_is_imported_with_all_databases() {
     crate::tools::import::succeed(&copy, &group.nodes[2], "");
     assert_eq!(call_node(&copy, "INFO keyspace"), call_node(&source, "INFO keyspace"));
     assert_eq!(group.call(1, "INFO keyspace"), call_node(&source, "INFO keyspace"));
+}
+
+#[test]
+#[ignore = "slow"]
+#[cfg(target_os = "linux")]
+fn empty_cache_resumes_after_a_restart_at_new_addresses() {
+    let mut group = Group::start("");
+    let ip = |node: usize| format!("127.0.0.{}", 21 + node);
+    let members = [0, 1, 2].map(|node| format!("{}:{}", ip(node), group.nodes[node].port));
+    group.nodes.iter_mut().for_each(|node| node.kill());
+    for node in 0..3 {
+        let (old, ip, members) = (&group.options[node], ip(node), members.join(","));
+        let options =
+            format!("{old} --bind {ip} --bind-source-addr {ip} --group-members {members}");
+        group.nodes[node].spawn_again(&Vec::from_iter(options.split_whitespace()));
+    }
+    for member in &members {
+        wait_until("the group is healthy", || {
+            finish(spawn(&format!("status {member}")))["error"].is_null()
+        });
+    }
+}
+
+#[test]
+fn voter_needs_little_memory() {
+    let used = |server: &Server| -> u64 {
+        crate::support::commands::info(&mut server.client(), "memory", "used_memory")
+            .parse()
+            .expect("a number")
+    };
+    let (group, plain) =
+        (Group::start(""), Server::start(&["--cluster-enabled", "yes", "--threads", "2"]));
+    wait_until("the difference is below 2 MiB", || {
+        used(&group.nodes[0]) < used(&plain) + (2 << 20)
+    });
 }

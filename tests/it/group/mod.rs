@@ -2,7 +2,10 @@
 //! `redis-compat-tests`.
 
 mod failover;
+#[cfg(target_os = "linux")]
+mod health;
 mod membership;
+mod security;
 mod sentinel;
 
 use std::cell::Cell;
@@ -23,7 +26,12 @@ pub(crate) struct Group {
 impl Group {
     /// Starts three members, and waits until they are in sync. Node 0 is the primary.
     pub(crate) fn start(options: &str) -> Self {
-        let mut group = Self::convert([(); 3].map(|()| Server::start(&[])).into(), options);
+        Self::start_with_env(options, &[])
+    }
+
+    fn start_with_env(options: &str, env: &[(&'static str, String)]) -> Self {
+        let mut group =
+            Self::convert([(); 3].map(|()| Server::start_with_env(&[], env)).into(), options);
         group.wait_until_in_sync();
         let primary = group.wait_for_primary(&[0, 1, 2]);
         group.nodes.swap(0, primary);

@@ -202,7 +202,10 @@ fn shutdown_waits_for_replicas() {
     client.call(&["SET", "last", "1"]);
     let mut waiters = [send_shutdown(&primary, ""), send_shutdown(&primary, "")];
     let is_waiting = |client: &mut _| !info(client, "shutdown_in_milliseconds").is_empty();
-    wait_until("the shutdown waits", || is_waiting(&mut client));
+    // The requests may be on different workers. One that follows the abort would start again.
+    wait_until("both wait", || {
+        is_waiting(&mut client) && info(&mut client, "blocked_clients") == "2"
+    });
     assert_eq!(client.call(&["SHUTDOWN", "ABORT"]), Reply::Simple(b"OK".to_vec()));
     for client in &mut waiters {
         let reply = client.read().expect("a reply").to_string();

@@ -8,6 +8,7 @@
 pub(crate) mod commands;
 pub(crate) mod lock_holder;
 
+use std::cell::Cell;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -24,6 +25,11 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of server log lines to print when a test fails.
 const LOG_TAIL_LINES: usize = 100;
+
+thread_local! {
+    /// How long this test waits for a reply, a condition or the start of a server.
+    pub(crate) static TIMEOUT: Cell<Duration> = const { Cell::new(TEST_TIMEOUT) };
+}
 
 /// The options that move every value to tiered storage after every command.
 pub(crate) const DEMOTE_ALL: &[&str] = &[
@@ -163,7 +169,7 @@ impl Server {
     }
 
     fn wait_until_ready(&mut self) -> bool {
-        let deadline = Instant::now() + TEST_TIMEOUT;
+        let deadline = Instant::now() + TIMEOUT.get();
         while Instant::now() < deadline && !self.has_exited() {
             if let Ok(mut client) = Client::connect(self.port) {
                 // With `requirepass` the reply is an error, which is fine. Only `LOADING` means
@@ -412,8 +418,8 @@ impl Client {
     ) -> io::Result<Self> {
         let socket = TcpStream::connect(("127.0.0.1", port))?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(TEST_TIMEOUT))?;
-        socket.set_write_timeout(Some(TEST_TIMEOUT))?;
+        socket.set_read_timeout(Some(TIMEOUT.get()))?;
+        socket.set_write_timeout(Some(TIMEOUT.get()))?;
         let stream = layer(socket.try_clone()?)?;
         Ok(Client { stream, socket, input: Vec::new(), consumed: 0 })
     }
@@ -581,9 +587,9 @@ fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("malformed reply: {what}"))
 }
 
-/// Polls until `condition` returns `true`. Panics with `description` after [`TEST_TIMEOUT`].
+/// Polls until `condition` returns `true`. Panics with `description` after [`TIMEOUT`].
 pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TEST_TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT.get();
     while !condition() {
         assert!(Instant::now() < deadline, "timed out: {description}");
         std::thread::sleep(Duration::from_millis(10));

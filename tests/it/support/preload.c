@@ -2,6 +2,8 @@
  *
  *   fsync-delay       milliseconds, read at every fsync
  *   clock-offset      milliseconds, read at startup
+ *   disk-hangs        while it exists, every fsync and every write to an AOF waits
+ *   disk-is-full      if it exists, a write to an AOF fails
  *   primary-refuses   if it exists, the replication thread cannot connect */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -10,6 +12,7 @@
 #include <string.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
+#include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -42,12 +45,38 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     return result;
 }
 
+static void wait_for_disk(void) {
+    while (access("disk-hangs", F_OK) == 0) usleep(20000);
+}
+
+/* Returns 0, with errno set, if a write to the descriptor must fail. */
+static int may_write(int fd) {
+    char link[32], path[4096] = "";
+    if (access("disk-hangs", F_OK) != 0 && access("disk-is-full", F_OK) != 0) return 1;
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    if (readlink(link, path, sizeof path - 1) < 0 || strstr(path, ".aof") == NULL) return 1;
+    wait_for_disk();
+    if (access("disk-is-full", F_OK) != 0) return 1;
+    errno = ENOSPC;
+    return 0;
+}
+
+ssize_t write(int fd, const void *bytes, size_t length) {
+    return may_write(fd) ? syscall(SYS_write, fd, bytes, length) : -1;
+}
+
+ssize_t writev(int fd, const struct iovec *parts, int count) {
+    return may_write(fd) ? syscall(SYS_writev, fd, parts, count) : -1;
+}
+
 int fsync(int fd) {
+    wait_for_disk();
     usleep(read_number("fsync-delay") * 1000);
     return syscall(SYS_fsync, fd);
 }
 
 int fdatasync(int fd) {
+    wait_for_disk();
     usleep(read_number("fsync-delay") * 1000);
     return syscall(SYS_fdatasync, fd);
 }

@@ -159,25 +159,37 @@ pub(super) async fn connect(
 
 pub(super) async fn open_stream(target: &Target) -> io::Result<Stream> {
     let tls = target.tls.as_ref().map_err(|error| io::Error::other(error.to_string()))?.clone();
-    let name = (target.ip.as_str(), target.port);
-    let address = match target.ip.parse::<IpAddr>() {
-        Ok(ip) => SocketAddr::new(ip, target.port),
-        // An announced hostname. It is resolved on another thread.
-        Err(_) => tokio::net::lookup_host(name)
-            .await?
-            .next()
-            .ok_or_else(|| io::Error::from(io::ErrorKind::AddrNotAvailable))?,
-    };
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    if let Some(source) = target.source.filter(|source| source.is_ipv4() == address.is_ipv4()) {
-        socket.bind(SocketAddr::new(source, 0))?;
-    }
-    let socket = socket.connect(address).await?;
+    let socket = open_socket(target.source, &target.ip, target.port).await?;
     // Bus messages are small and latency-sensitive. A failure here is harmless.
     let _ = socket.set_nodelay(true);
     // Without the limit, a node that reads slowly looks like one that is stalled.
     let _ = limit_unsent_bytes(socket.as_fd(), 2 * BATCH_BYTES as u32);
     Stream::connect(socket, &target.ip, tls).await
+}
+
+/// Checks that a TCP port accepts connections from the address `source`. The caller sets the timeout.
+pub async fn probe_port(source: Option<IpAddr>, (host, port): (String, u16)) -> io::Result<()> {
+    open_socket(source, &host, port).await.map(drop)
+}
+
+async fn open_socket(
+    source: Option<IpAddr>,
+    host: &str,
+    port: u16,
+) -> io::Result<tokio::net::TcpStream> {
+    let address = match host.parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, port),
+        // An announced hostname. It is resolved on another thread.
+        Err(_) => tokio::net::lookup_host((host, port))
+            .await?
+            .next()
+            .ok_or_else(|| io::Error::from(io::ErrorKind::AddrNotAvailable))?,
+    };
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if let Some(source) = source.filter(|source| source.is_ipv4() == address.is_ipv4()) {
+        socket.bind(SocketAddr::new(source, 0))?;
+    }
+    socket.connect(address).await
 }
 
 /// Reads and writes until the connection ends or the task is aborted. An RPC connection is passed

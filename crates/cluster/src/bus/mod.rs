@@ -26,6 +26,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 pub use auth::AuthPolicy;
 pub use channel::PolicyWatch;
+pub use link::probe_port;
 pub use listen::bind;
 pub use rpc::RpcStream;
 

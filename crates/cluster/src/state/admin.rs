@@ -119,12 +119,27 @@ impl Cluster {
 
     /// CLUSTER MEET: starts a handshake with the given address, unless one is in progress.
     pub fn meet(&mut self, now: Millis, ip: IpAddr, port: u16, bus_port: u16) {
+        self.start_handshake(now, (ip, port, bus_port), false);
+    }
+
+    /// Updates the address of the known node that answers at the given one. Ignores any other node.
+    pub fn look_up(&mut self, now: Millis, ip: IpAddr, port: u16, bus_port: u16) {
+        self.start_handshake(now, (ip, port, bus_port), true);
+    }
+
+    fn start_handshake(
+        &mut self,
+        now: Millis,
+        (ip, port, bus_port): (IpAddr, u16, u16),
+        is_lookup: bool,
+    ) {
         self.now = now;
         let ip = ip.to_string();
         let tls = self.settings.tls_cluster;
         let in_progress = self.nodes.values().any(|node| {
             let known_port = if tls { node.address.tls_port } else { node.address.port };
             node.has_flag(NodeFlags::HANDSHAKE)
+                && node.is_lookup == is_lookup
                 && node.address.ip == ip
                 && (known_port, node.address.bus_port) == (port, bus_port)
         });
@@ -132,7 +147,9 @@ impl Cluster {
             return;
         }
         let (plain, tls_port) = if tls { (0, port) } else { (port, 0) };
-        let mut node = self.new_handshake_node(NodeFlags::MEET);
+        let mut node = self.new_handshake_node(NodeFlags::empty());
+        node.flags.set(NodeFlags::MEET, !is_lookup);
+        node.is_lookup = is_lookup;
         node.address = Address { ip, port: plain, tls_port, bus_port };
         let key = self.insert_node(node);
         self.connect(key);

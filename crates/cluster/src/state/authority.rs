@@ -106,6 +106,23 @@ impl Cluster {
             || node.is_failing() && !name.is_empty() && self.nodes.values().any(has_its_name)
     }
 
+    /// Records that the name of an unreachable node now leads to another node. Its address is
+    /// unknown until it sends a message.
+    pub fn mark_replaced(&mut self, key: NodeKey) {
+        let node = self.node_mut(key);
+        if !node.has_flag(NodeFlags::NOADDR.union(NodeFlags::MYSELF)) {
+            tracing::info!("The name of node {node} now belongs to another node");
+            node.flags.set(NodeFlags::NOADDR, true);
+            node.address = Default::default();
+            if let Some(link) = node.link {
+                self.close_link(link);
+            }
+            self.mark_failed(key);
+            self.request_save(false);
+            self.request_state_update();
+        }
+    }
+
     /// Returns `true` if the server must not act as a primary, even if this node is listed as one.
     pub(super) fn is_standby(&self) -> bool {
         match &self.authority {

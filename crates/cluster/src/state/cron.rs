@@ -84,6 +84,10 @@ impl Cluster {
         if node.has_flag(NodeFlags::MYSELF.union(NodeFlags::NOADDR)) {
             return;
         }
+        // A lookup has one attempt, and its failure is no news.
+        if node.is_lookup && (node.link.is_none() || self.exceeds_handshake_timeout(node)) {
+            return self.delete_node(key);
+        }
         if node.has_flag(NodeFlags::HANDSHAKE) && self.exceeds_handshake_timeout(node) {
             let address = &node.address;
             tracing::warn!("Clusterbus handshake timeout {}:{}", address.ip, address.bus_port);

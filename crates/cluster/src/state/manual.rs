@@ -35,6 +35,7 @@ pub(super) struct ManualFailover {
     /// When the failover times out.
     deadline: Millis,
     state: ManualFailoverState,
+    is_for_shutdown: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +79,11 @@ impl Cluster {
             _ => ManualFailoverState::Ready,
         };
         let deadline = now + self.settings.manual_failover_timeout;
-        self.failover.manual = Some(ManualFailover { deadline, state });
+        self.failover.manual = Some(ManualFailover {
+            deadline,
+            state,
+            is_for_shutdown: mode == FailoverMode::PrimaryShutdown,
+        });
         match mode {
             FailoverMode::Coordinated => {
                 tracing::info!("Manual failover user request accepted.");
@@ -133,6 +138,11 @@ impl Cluster {
             .is_some_and(|failover| failover.state == ManualFailoverState::Ready)
     }
 
+    /// Returns `true` if this replica is taking over because its primary shuts down.
+    pub fn is_primary_leaving(&self) -> bool {
+        self.failover.manual.as_ref().is_some_and(|failover| failover.is_for_shutdown)
+    }
+
     /// Returns `true` if this replica is in a manual failover.
     pub fn is_taking_over(&self) -> bool {
         self.failover.manual.is_some() && self.myself().is_replica()
@@ -151,7 +161,8 @@ impl Cluster {
         tracing::info!("Manual failover requested by replica {}.", self.node(replica));
         let timeout_ms = self.settings.manual_failover_timeout * PAUSE_FACTOR;
         let state = ManualFailoverState::HandingOver { to: replica, paused_offset: None };
-        self.failover.manual = Some(ManualFailover { deadline: self.now + timeout_ms, state });
+        self.failover.manual =
+            Some(ManualFailover { deadline: self.now + timeout_ms, state, is_for_shutdown: false });
         self.outputs.push(Output::PauseWrites { timeout_ms });
     }
 

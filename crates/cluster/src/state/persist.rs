@@ -26,6 +26,7 @@ impl Cluster {
             let key = cluster.load_node(saved);
             if saved.flags.intersects(NodeFlags::MYSELF) {
                 cluster.myself = key;
+                cluster.node_mut(key).has_saved_ip = true;
             }
         }
         for saved in &conf.nodes {

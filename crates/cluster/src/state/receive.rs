@@ -213,7 +213,7 @@ impl Cluster {
     fn handle_heartbeat(&mut self, sender: Option<NodeKey>, message: &Heartbeat<'_>) {
         let &Heartbeat { link, heartbeat_kind, header, .. } = message;
         if heartbeat_kind != HeartbeatKind::Pong {
-            self.learn_own_ip(link, heartbeat_kind);
+            self.learn_own_ip(sender, link, heartbeat_kind);
             if heartbeat_kind == HeartbeatKind::Meet {
                 self.handle_meet(sender, message);
             }
@@ -264,9 +264,18 @@ impl Cluster {
     }
 
     /// Learns this node's IP address from the local address of an inbound link. A MEET always
-    /// updates it, and a PING only if it is unknown.
-    fn learn_own_ip(&mut self, link: LinkId, heartbeat_kind: HeartbeatKind) {
-        let known = !self.myself().address.ip.is_empty();
+    /// updates it, and a PING only if it is unknown. Under consensus, so does the first PING of
+    /// another known node after a restart.
+    fn learn_own_ip(
+        &mut self,
+        sender: Option<NodeKey>,
+        link: LinkId,
+        heartbeat_kind: HeartbeatKind,
+    ) {
+        let may_have_moved = self.is_managed()
+            && sender.is_some_and(|it| !self.is_myself(it))
+            && std::mem::take(&mut self.node_mut(self.myself).has_saved_ip);
+        let known = !self.myself().address.ip.is_empty() && !may_have_moved;
         if !self.settings.announce.ip.is_empty() || (known && heartbeat_kind != HeartbeatKind::Meet)
         {
             return;
@@ -351,7 +360,7 @@ impl Cluster {
                 self.delete_node(peer); // The handshake reached this node itself.
                 return false;
             }
-            if sender.is_none() && self.is_removed(&header.sender) {
+            if sender.is_none() && (self.node(peer).is_lookup || self.is_removed(&header.sender)) {
                 self.delete_node(peer);
                 return false;
             }

@@ -39,6 +39,7 @@ pub(super) struct Gate {
     is_strong: AtomicBool,
     lacks_copies: AtomicBool,
     has_copy: AtomicBool,
+    pub(super) is_down: AtomicBool,
 }
 
 impl Consensus {

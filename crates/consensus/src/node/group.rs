@@ -1,5 +1,6 @@
 //! Creates the Raft group, runs this node's voter, and sends proposals to the leader.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -23,6 +24,9 @@ use crate::rpc::decode;
 
 /// The time limit for a request that needs several commits.
 pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A read that the leader has not answered within this time is also sent through other nodes.
+const RELAY_DELAY: Duration = Duration::from_millis(300);
 
 /// The delay before a voter that has failed is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -69,25 +73,50 @@ impl Consensus {
         self.adopt(metadata).await.map(|()| has_effect)
     }
 
-    /// Asks the other voters to propose a change, without waiting. The leader may be a primary that
-    /// only its replicas cannot reach.
+    /// Asks other nodes to propose a change, without waiting. The leader may be a primary that only
+    /// its replicas cannot reach.
     pub(super) fn relay(self: &Arc<Self>, change: &Change) {
-        let (me, time_limit) = (*self.cluster.map().my_id(), 3 * self.request_timeout());
-        let Some(metadata) = self.metadata() else { return };
-        for voter in metadata.voters.iter().map(|voter| voter.node).filter(|node| *node != me) {
-            let (this, request) = (self.clone(), Request::Relay(change.clone()));
-            self.runtime.spawn(async move {
-                this.adopt(this.transport.call(voter, &request, time_limit).await?).await
-            });
+        for node in self.relays() {
+            self.runtime.spawn(self.clone().ask_through(node, Some(change.clone())));
         }
     }
 
-    pub(super) async fn propose_for_other(
+    /// Adopts every change that committed before the call, if necessary through another node.
+    pub(super) async fn read_latest(self: &Arc<Self>) -> Result<(), ConsensusError> {
+        let relayed =
+            |node| sleep(RELAY_DELAY).then(move |()| self.clone().ask_through(node, None)).boxed();
+        let direct = self.find_leader().map(|leader| leader.map(drop)).boxed();
+        let reads = select_ok([direct].into_iter().chain(self.relays().into_iter().map(relayed)));
+        let result = timeout(self.request_timeout(), reads).await;
+        result.ok().and_then(Result::ok).map(drop).ok_or(NoQuorum)
+    }
+
+    /// Handles [`Request::Relay`].
+    pub(super) async fn ask_leader_for_other(
         self: &Arc<Self>,
-        change: Change,
+        change: Option<Change>,
     ) -> Result<Metadata, ConsensusError> {
-        self.propose(change).await?;
+        match change {
+            Some(change) => _ = self.propose(change).await?,
+            None => _ = self.find_leader().await?,
+        }
         self.metadata().map(Arc::unwrap_or_clone).ok_or(NoQuorum)
+    }
+
+    /// Returns the other voters and the other nodes of this shard.
+    fn relays(&self) -> BTreeSet<NodeId> {
+        let state = self.state.lock();
+        let voters = state.metadata.iter().flat_map(|it| &it.voters).map(|voter| voter.node);
+        voters.filter(|node| *node != state.view.me).chain(state.shard_peers()).collect()
+    }
+
+    async fn ask_through(
+        self: Arc<Self>,
+        node: NodeId,
+        change: Option<Change>,
+    ) -> Result<(), ConsensusError> {
+        let time_limit = 3 * self.request_timeout();
+        self.adopt(self.transport.call(node, &Request::Relay(change), time_limit).await?).await
     }
 
     /// Returns the leader, and adopts every change that committed before the call.
@@ -222,7 +251,7 @@ impl Consensus {
             self.join_group(true).await?;
         }
         if !self.state.lock().is_current {
-            self.find_leader().await?;
+            self.read_latest().await?;
             let mut state = self.state.lock();
             // In another mode, the node first leaves the strong mode without its last records.
             state.is_current |= state.mode() == crate::Mode::Strong;

@@ -1,6 +1,7 @@
 //! Heartbeats, which spread the metadata, renew leases and report the status of nodes.
 //!
-//! Each node sends them to the other nodes of its shard. The leader sends them to all nodes.
+//! Each node sends them to the other nodes of its shard, and probes their client ports. A voter
+//! also sends them to the other voters, and the leader to all nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +29,8 @@ pub(super) struct Contact {
     sent_ms: u64,
     /// The revision, the active term and the start of an election at that time.
     news: (u64, bool, Option<u64>),
+    /// The last probe of the client port, and when it began.
+    probe: Option<(JoinHandle<()>, u64)>,
 }
 
 impl Consensus {
@@ -43,6 +46,10 @@ impl Consensus {
             intervals.extend(state.view.nodes.keys().map(|node| (*node, INTERVAL_MS_MAX)));
         }
         if state.mode() == Mode::Strong {
+            let voters = state.metadata.iter().flat_map(|it| &it.voters).map(|voter| voter.node);
+            if state.is_joining() || voters.clone().any(|node| node == state.view.me) {
+                intervals.extend(voters.map(|node| (node, INTERVAL_MS_MAX)));
+            }
             let interval_ms = INTERVAL_MS_MAX.min(state.lease_ms().min(state.view.timeout_ms) / 4);
             intervals.extend(state.shard_peers().into_iter().map(|node| (node, interval_ms)));
         } else if !state.shared().is_empty() {
@@ -55,6 +62,7 @@ impl Consensus {
             .retain(|node, contact| intervals.contains_key(node) || !contact.task.is_finished());
         state.answers.retain(|node, _| intervals.contains_key(node));
         state.not_running.retain(|node| intervals.contains_key(node));
+        state.health.retain(|node| intervals.contains_key(node));
         let news = (state.revision(), state.active_term().is_some(), state.election.started_ms());
         for (node, interval_ms) in intervals {
             let is_due = |last: &Contact| {
@@ -64,8 +72,35 @@ impl Consensus {
             if contacts.get(&node).is_none_or(is_due) {
                 let this = self.clone();
                 let task = tokio::spawn(async move { _ = this.send_heartbeat(node).await });
-                contacts.insert(node, Contact { task, sent_ms: now_ms, news });
+                let mut probe = contacts.remove(&node).and_then(|it| it.probe);
+                self.probe_if_due(state, node, &mut probe, now_ms);
+                contacts.insert(node, Contact { task, sent_ms: now_ms, news, probe });
             }
+        }
+    }
+
+    /// The kernel answers a probe, so neither a long script nor a pause makes it fail.
+    fn probe_if_due(
+        self: &Arc<Self>,
+        state: &State,
+        node: NodeId,
+        last: &mut Option<(JoinHandle<()>, u64)>,
+        now_ms: u64,
+    ) {
+        let interval_ms =
+            if state.health.probes.contains(&node) { 0 } else { state.view.timeout_ms / 4 };
+        if state.mode() == Mode::Strong
+            && state.answers.get(&node).is_some_and(|it| it.0.shard == state.view.shard)
+            && last.as_ref().is_none_or(|it| it.0.is_finished() && it.1 + interval_ms <= now_ms)
+        {
+            let this = self.clone();
+            let task = tokio::spawn(async move {
+                let is_open = this.transport.probe(node, this.request_timeout()).await;
+                let health = &mut this.state.lock().health;
+                // A node that was down must not return as sick.
+                health.probes.record(node, !is_open && !health.heartbeats.contains(&node), now_ms);
+            });
+            *last = Some((task, now_ms));
         }
     }
 
@@ -100,6 +135,7 @@ impl Consensus {
         let heartbeat = Heartbeat { status, metadata, has_promised: false, promise_ms: None };
         let request = Request::Heartbeat(Box::new(heartbeat));
         let answer = self.transport.call(node, &request, self.request_timeout()).await;
+        self.state.lock().health.heartbeats.record(node, answer.is_err(), sent_ms);
         _ = match answer {
             Err(ConsensusError::NotRunning(_)) => self.state.lock().not_running.insert(node),
             _ => self.state.lock().not_running.remove(&node),
@@ -169,7 +205,7 @@ impl Consensus {
         };
         loop {
             let (term, sent_ms) = (self.wait_for(needed_in).await, monotonic_ms());
-            if self.find_leader().await.is_ok() {
+            if self.read_latest().await.is_ok() {
                 let mut state = self.state.lock();
                 if needed_in(&state) == Some(term) {
                     let timeout_ms = state.view.timeout_ms;

@@ -7,8 +7,8 @@ use futures_util::future::BoxFuture;
 use tsubame_cluster::NodeId;
 use tsubame_cluster::bus::BusHost;
 
-use crate::ConsensusError;
 use crate::shared::{Blob, Section};
+use crate::{ConsensusError, Fault};
 
 /// The settings that the service reads at startup.
 #[derive(Debug, Clone)]
@@ -59,6 +59,16 @@ pub trait Host: BusHost {
     fn replication_id(&self) -> String;
 
     fn fsync(&self) -> Fsync;
+
+    /// Returns what keeps the server itself from committing writes, apart from a stalled worker.
+    /// I/O counts once it has taken the node timeout.
+    fn disk_fault(&self) -> Option<Fault>;
+
+    /// Returns `true` if the server is configured to save or back up its data.
+    fn is_persistent(&self) -> bool;
+
+    /// Returns `true` while a long command runs, for which the stream of a primary may wait.
+    fn has_long_command(&self) -> bool;
 
     /// Returns the nodes that receive the replication stream of this server.
     fn online_replicas(&self) -> Vec<NodeId>;

@@ -274,11 +274,13 @@ impl Consensus {
                 ((state.revision(), wanted_local(&state)), is_mark_due)
             };
             if wanted == saved && !is_mark_due {
+                self.state.lock().unsaved_ms = None;
                 continue;
             }
+            self.state.lock().unsaved_ms.get_or_insert(monotonic_ms());
             let this = self.clone();
             match env::in_background(move || this.save()).await {
-                Ok(()) => (saved, has_failed) = (wanted, false),
+                Ok(()) => (saved, has_failed, self.state.lock().unsaved_ms) = (wanted, false, None),
                 Err(error) => {
                     if !std::mem::replace(&mut has_failed, true) {
                         tracing::warn!("Could not save the consensus state, will retry: {error}");

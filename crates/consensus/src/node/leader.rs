@@ -1,11 +1,10 @@
-//! The duties of the Raft leader: it replaces lost voters, completes the switch to the strong mode,
+//! The duties of the Raft leader: it maintains the voters, completes the switch to the strong mode,
 //! keeps the lease period up to date, and removes the records of shards that no longer exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 use tsubame_cluster::state::Cluster;
 use tsubame_cluster::{NodeId, SLOTS, SlotSet};
@@ -14,24 +13,17 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Consensus;
 use super::group::OPERATION_TIMEOUT;
 use super::service::TICK;
-use super::state::{NodeView, State};
+use super::state::State;
 use crate::ConsensusError;
-use crate::env::monotonic_ms;
-use crate::message::Request;
-use crate::metadata::{Change, Member, Metadata, Mode, Update};
+use crate::metadata::{Change, Metadata, Mode, Update, VOTERS_MIN};
 use crate::raft::Voter;
 use crate::rpc::encode;
-
-pub(super) const VOTERS_MIN: usize = 3;
 
 /// A switch to the strong mode suspends failovers, so it is abandoned after this time.
 pub(super) const ENABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A shorter lease would expire between two ticks.
 const LEASE_MS_MIN: u64 = 200;
-
-/// A node can become a voter if it has answered a heartbeat within this time.
-const ANSWER_AGE_MS_MAX: u64 = 1000;
 
 /// The slots of each primary, according to gossip.
 pub(super) struct Topology(BTreeMap<NodeId, SlotSet>);
@@ -102,50 +94,6 @@ impl Consensus {
         }
     }
 
-    /// Handles the operator's choice of voters on the leader.
-    pub(super) async fn set_voters(
-        self: &Arc<Self>,
-        nodes: BTreeSet<NodeId>,
-    ) -> Result<(), ConsensusError> {
-        let _changing = self.voter_change.lock().await;
-        let leader = self.voter()?;
-        let voters =
-            try_join_all(nodes.into_iter().map(|node| self.request_voter(&leader, node))).await?;
-        let result = leader.set_voters(voters.into_iter().collect()).await;
-        self.notify();
-        result
-    }
-
-    async fn request_voter(
-        self: &Arc<Self>,
-        leader: &Voter,
-        node: NodeId,
-    ) -> Result<Member, ConsensusError> {
-        // This node may already know a newer generation, whose logs this leader must not write to.
-        let request = Request::PrepareVoter(Box::new(leader.metadata()?));
-        self.call(node, request, OPERATION_TIMEOUT / 4).await
-    }
-
-    /// Adds the first voters, replaces those that were forgotten or have lost their log, and
-    /// completes a change that an earlier leader began.
-    async fn repair_voters(self: &Arc<Self>, leader: &Voter) -> Result<(), ConsensusError> {
-        let _changing = self.voter_change.lock().await;
-        let (mut voters, is_complete) = leader.voters();
-        if is_complete {
-            let count = voters.len().max(VOTERS_MIN);
-            let added = {
-                let state = self.state.lock();
-                voters.retain(|voter| !is_lost(&state, voter));
-                choose_voters(&state, &voters, count)
-            };
-            let Some(added) = added.filter(|added| !added.is_empty()) else { return Ok(()) };
-            voters.extend(
-                try_join_all(added.into_iter().map(|it| self.request_voter(leader, it))).await?,
-            );
-        }
-        leader.set_voters(voters).await
-    }
-
     /// Returns the change that enables the strong mode, once all nodes have frozen the same topology.
     async fn record_topology(
         self: &Arc<Self>,
@@ -168,8 +116,8 @@ impl Consensus {
                 "A primary is loading, or two primaries have the same shard ID",
             ));
         }
-        if metadata.voters.len() < VOTERS_MIN {
-            return Err(ConsensusError::refused("Fewer than three nodes could become voters"));
+        if metadata.voters.len() < self.voters_needed(metadata) {
+            return Err(ConsensusError::refused("Too few nodes could become voters"));
         }
         let lease_ms = lease_period(&self.state.lock());
         Ok(Change::Enable { mode_version, lease_ms, epoch, shards })
@@ -179,39 +127,6 @@ impl Consensus {
 /// A promise has normally ended before an election begins.
 fn lease_period(state: &State) -> u64 {
     LEASE_MS_MIN.max(state.view.timeout_ms / 2)
-}
-
-fn is_lost(state: &State, voter: &Member) -> bool {
-    let answer = state.answers.get(&voter.node);
-    !state.view.nodes.contains_key(&voter.node)
-        || answer.is_some_and(|(status, _)| {
-            // An earlier answer may be older than the log.
-            let metadata = state.metadata.as_ref().filter(|it| it.voters.contains(voter));
-            metadata.is_some_and(|it| status.revision >= it.revision)
-                && status.voter != Some(voter.incarnation)
-        })
-}
-
-/// Chooses the nodes that extend `voters` to `count`, from different zones, hosts and shards if
-/// possible. Returns `None` if too few nodes are reachable.
-fn choose_voters(state: &State, voters: &BTreeSet<Member>, count: usize) -> Option<Vec<NodeId>> {
-    let (nodes, now_ms) = (&state.view.nodes, monotonic_ms());
-    let mut chosen: Vec<NodeId> = voters.iter().map(|voter| voter.node).collect();
-    while chosen.len() < count {
-        let overlap = |node: &NodeView| {
-            let others = || chosen.iter().filter_map(|id| nodes.get(id));
-            let zones = others().filter(|other| other.zone == node.zone).count();
-            let hosts = others().filter(|other| other.ip == node.ip).count();
-            (zones, hosts, others().filter(|other| other.shard == node.shard).count())
-        };
-        let is_available = |id: &NodeId| {
-            let answer = state.answers.get(id).filter(|_| !chosen.contains(id));
-            answer.is_some_and(|(_, sent_ms)| now_ms - sent_ms <= ANSWER_AGE_MS_MAX)
-        };
-        let available = nodes.iter().filter(|(id, _)| is_available(id));
-        chosen.push(*available.min_by_key(|(_, node)| overlap(node))?.0);
-    }
-    Some(chosen.split_off(voters.len()))
 }
 
 /// Returns the removal of a shard that has neither slots nor nodes.

@@ -3,6 +3,7 @@
 
 mod apply;
 mod commit;
+mod diagnosis;
 mod group;
 mod heartbeat;
 mod host;
@@ -16,6 +17,7 @@ mod service;
 mod shared;
 mod state;
 mod synced;
+mod voters;
 
 pub use commit::{Ack, Admission};
 pub use host::{Fsync, GroupOptions, Host, Options, ServerRole};

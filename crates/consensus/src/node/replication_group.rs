@@ -8,13 +8,12 @@ use futures_util::future::join_all;
 use tsubame_cluster::state::FailoverMode;
 use tsubame_cluster::{NodeId, SLOTS};
 
-use super::leader::VOTERS_MIN;
 use super::state::State;
 use super::{Admission, Consensus};
 use crate::ConsensusError::{self, Refused};
 use crate::env::monotonic_ms;
 use crate::message::{GroupStatus, Origin, Request, Status};
-use crate::metadata::{Mode, Shard};
+use crate::metadata::{Mode, Shard, VOTERS_MIN};
 
 /// The interval between the attempts of an interim primary to hand over.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(500);
@@ -82,6 +81,8 @@ impl Consensus {
             name: group.name.clone(),
             sentinel_port: group.sentinel_port,
             known_nodes: state.view.nodes.len(),
+            has_priority: state.view.allows_failover,
+            is_persistent: self.host.is_persistent(),
             is_founded: state.view.owner.is_some(),
             origin: state.origin.clone(),
         })
@@ -116,6 +117,7 @@ impl Consensus {
         let Some(owner) = owner else {
             if self.choose_founder(group.size).await? == own.node {
                 tracing::info!("Founding the group {} with the data of this node", group.name);
+                self.state.lock().is_interim = !has_priority(&own);
                 self.cluster
                     .with(|it, _| it.add_slots(0..SLOTS))
                     .map_err(ConsensusError::refused)?;
@@ -162,7 +164,8 @@ impl Consensus {
                 Some((address.bus_port, status.node))
             })
         };
-        let founder = statuses.iter().filter(includes_all).min_by_key(address);
+        let founder =
+            statuses.iter().filter(includes_all).min_by_key(|it| (!has_priority(it), address(it)));
         founder.map(|it| it.node).ok_or(ConsensusError::refused(
             "Several members have data, and none is known to have all of it. Keep the files of the \
              former primary, and start the other members with empty directories",
@@ -202,7 +205,14 @@ impl Consensus {
             return Err(ConsensusError::FailoverInProgress);
         }
         let is_fit = |it: &&Status| it.is_electable && it.allows_failover && is_usable(&record, it);
-        let best = replicas.iter().filter(is_fit).max_by_key(|it| it.offset);
+        // A sick successor would be replaced at once.
+        let is_well =
+            |it: &&Status| it.fault.is_none() || primary.iter().all(|it| it.fault.is_some());
+        let best = replicas
+            .iter()
+            .filter(is_fit)
+            .filter(is_well)
+            .max_by_key(|it| (it.fault.is_none(), it.offset));
         let is_forced = !primary.iter().any(|it| it.active_term == Some(record.term));
         let node = best.ok_or(ConsensusError::NoReplica)?.node;
         self.call(node, Request::Failover { is_forced }, self.request_timeout()).await
@@ -227,6 +237,23 @@ impl Consensus {
         self.notify();
         started.map_err(|error| Refused(error.to_string().replacen("ERR ", "", 1)))
     }
+}
+
+/// Returns `true` if all members of a group are running, and none has data or would save any.
+pub(super) fn is_empty_cache(state: &State, own: &Status) -> bool {
+    let is_empty = |status: &Status| {
+        status.offset == 0
+            && status.group.as_ref().is_some_and(|it| !it.is_persistent)
+            && origin_of(status).is_some_and(|it| !it.has_data)
+    };
+    let is_back = |node: &NodeId| {
+        state.is_working(node) && state.answers.get(node).is_some_and(|it| is_empty(&it.0))
+    };
+    is_empty(own) && state.shard_peers().iter().all(is_back)
+}
+
+fn has_priority(status: &Status) -> bool {
+    status.group.as_ref().is_some_and(|it| it.has_priority)
 }
 
 fn origin_of(status: &Status) -> Option<&Origin> {

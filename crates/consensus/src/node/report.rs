@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use tsubame_cluster::NodeId;
+
 use super::state::State;
 use super::{Admission, Consensus};
+use crate::health::Fault;
 use crate::metadata::{Member, Mode};
 use crate::shared::{Section, SharedConfig};
 
@@ -17,12 +20,18 @@ pub struct Report {
     pub copies_min: usize,
     pub voters: BTreeSet<Member>,
     pub is_leader: bool,
+    /// Another node that has reported in its last heartbeat that it is the leader.
+    pub other_leader: Option<NodeId>,
     /// The duration of the last write to the Raft log, or 0 if this node is not a voter.
     pub save_ms: u64,
     pub lease_ms: u64,
     /// The system clock minus the clock of the shard.
     pub clock_offset_ms: i64,
     pub state: ShardState,
+    /// Why this node could not commit as a primary.
+    pub fault: Option<Fault>,
+    /// The other nodes of the shard that have answered their last heartbeat, and their faults.
+    pub peers: Vec<(NodeId, Option<Fault>)>,
     pub term: u64,
     pub members: BTreeSet<Member>,
     /// The commit offset of a primary, and 0 on other nodes.
@@ -58,6 +67,9 @@ impl Consensus {
     pub fn report(&self) -> Option<Report> {
         let state = self.state.lock();
         let (metadata, record) = (state.metadata.as_ref(), state.record());
+        let peers = state.answers.values().filter(|it| {
+            it.0.shard == state.view.shard && !state.health.heartbeats.contains(&it.0.node)
+        });
         let is_initial = self.is_initial(&state);
         (metadata.is_some() || is_initial).then(|| Report {
             mode: if is_initial { Mode::Enabling } else { state.applied_mode() },
@@ -65,10 +77,17 @@ impl Consensus {
             copies_min: metadata.map_or(self.options.copies_min, |it| it.copies_min),
             voters: metadata.map(|it| it.voters.clone()).unwrap_or_default(),
             is_leader: self.voter().is_ok_and(|voter| voter.leads_majority()),
+            other_leader: state
+                .answers
+                .iter()
+                .find(|it| it.1.0.is_leader && state.is_working(it.0))
+                .map(|it| *it.0),
             save_ms: self.voter().map_or(0, |voter| voter.save_ms()),
             lease_ms: state.lease_ms(),
             clock_offset_ms: state.clock.estimate_ms().saturating_neg(),
             state: self.shard_state(&state),
+            fault: state.health.fault,
+            peers: peers.map(|(status, _)| (status.node, status.fault)).collect(),
             term: record.map_or(0, |record| record.term),
             members: record.map(|record| record.members.clone()).unwrap_or_default(),
             commit_offset: state.active_term().map_or(0, |term| term.committed()),
@@ -83,7 +102,7 @@ impl Consensus {
         (self.status(&self.state.lock()), self.voter().is_ok_and(|voter| !voter.voters().1))
     }
 
-    fn shard_state(&self, state: &State) -> ShardState {
+    pub(super) fn shard_state(&self, state: &State) -> ShardState {
         let Some(record) = state.record() else { return ShardState::None };
         let has_all_writes = state.member().is_some_and(|me| record.has_all_writes(&me));
         match state.active_term() {
@@ -124,16 +143,22 @@ impl fmt::Display for Report {
         let settings: Vec<_> = settings.map(|(name, _)| String::from_utf8_lossy(name)).collect();
         let is_async_group = self.mode == Mode::Strong && self.copies_min == 0;
         let mode = if is_async_group { "async-group" } else { self.mode.name() };
-        let fields: [(&str, &dyn fmt::Display); 18] = [
+        let name = |fault: Option<Fault>| fault.map_or("none", Fault::name);
+        let peers: Vec<_> =
+            self.peers.iter().map(|it| format!("{}={}", it.0, name(it.1))).collect();
+        let fields: [(&str, &dyn fmt::Display); 21] = [
             ("consistency", &mode),
             ("copies_min", &self.copies_min),
             ("voters", &node_list(&self.voters)),
             ("metadata_leader", &u8::from(self.is_leader)),
+            ("metadata_other_leader", &self.other_leader.as_ref().map_or("", NodeId::as_str)),
             ("metadata_revision", &self.revision),
             ("metadata_save_ms", &self.save_ms),
             ("lease_ms", &self.lease_ms),
             ("clock_offset_ms", &self.clock_offset_ms),
             ("shard_state", &self.state.name()),
+            ("node_fault", &name(self.fault)),
+            ("shard_peers", &peers.join(",")),
             ("shard_term", &self.term),
             ("shard_copies", &self.members.len()),
             ("shard_members", &node_list(&self.members)),

@@ -16,6 +16,7 @@ use super::commit::Gate;
 use super::group::RaftNode;
 use super::heartbeat::Contacts;
 use super::incarnation::NodeFile;
+use super::replication_group::is_empty_cache;
 use super::shared::EditQueue;
 use super::state::{Candidacy, State, View};
 use super::synced::SyncedFile;
@@ -128,12 +129,17 @@ impl Consensus {
         match request {
             Request::Heartbeat(heartbeat) => encode(&self.answer_heartbeat(*heartbeat).await),
             Request::Raft(incarnation, request) => match self.voter() {
-                Ok(voter) if voter.id().incarnation == incarnation => voter.handle(*request).await,
+                Ok(voter)
+                    if voter.id().incarnation == incarnation
+                        && !self.shuns(&request.sender().node) =>
+                {
+                    voter.handle(*request).await
+                }
                 _ => encode(&Err::<(), _>(ConsensusError::NoQuorum)),
             },
             Request::Read => encode(&async { self.voter()?.read().await }.await),
             Request::Propose(change) => encode(&self.commit_change(change).await),
-            Request::Relay(change) => encode(&self.propose_for_other(change).await),
+            Request::Relay(change) => encode(&self.ask_leader_for_other(change).await),
             Request::SetVoters(nodes) => encode(&self.set_voters(nodes).await),
             Request::PrepareVoter(metadata) => encode(&self.prepare_voter(*metadata).await),
             Request::Failover { is_forced } => encode(&self.start_failover(is_forced)),
@@ -183,7 +189,15 @@ impl Consensus {
     pub(super) fn status(&self, state: &State) -> Status {
         let status = state.status(self.host.log_end(), self.raft.lock().incarnation());
         let replication_id = self.host.replication_id();
-        Status { group: self.group_status(state), replication_id, ..status }
+        let is_leader = self.voter().is_ok_and(|voter| voter.leads_majority());
+        let has_long_command = self.host.has_long_command();
+        Status {
+            group: self.group_status(state),
+            replication_id,
+            has_long_command,
+            is_leader,
+            ..status
+        }
     }
 
     /// Sends heartbeats, and proposes the changes that this node's shard needs.
@@ -195,19 +209,20 @@ impl Consensus {
             // Writes are paused while this replica catches up in a manual failover.
             let interval = if self.state.lock().view.is_taking_over { TICK / 10 } else { TICK };
             self.next_tick(&mut changes, interval).await;
-            if self.host.is_stalled() {
-                continue;
-            }
+            let local_fault = self.local_fault();
             self.refresh_view();
             let (mut state, now_ms) = (self.state.lock(), monotonic_ms());
             // If this process was suspended, the silence of other nodes means nothing.
             if now_ms - std::mem::replace(&mut last_ms, now_ms) > state.view.timeout_ms.max(400) / 2
             {
                 state.election = Election::default();
+                state.health.retain(|_| false);
+                state.served_ms = now_ms;
                 state.term.iter_mut().for_each(|term| term.restart_timeouts(now_ms));
             }
             let is_primary = state.term.is_some();
             state.update_clock(|clock| clock.tick(system_ms(), now_ms, is_primary));
+            self.review_health(&mut state, local_fault, now_ms);
             let change = self.next_change(&mut state, now_ms);
             self.publish(&mut state);
             self.send_heartbeats(&mut state, &mut contacts, now_ms);
@@ -240,22 +255,32 @@ impl Consensus {
             }
             return Some(Change::AddShard { shard, primary });
         };
-        let State { term, election, unconfirmed, answers, not_running, view, fences, .. } = state;
+        let is_empty_cache = state.is_data_lost && is_empty_cache(state, &own);
+        state.is_data_lost = false;
+        let State {
+            term, election, unconfirmed, answers, health, not_running, view, fences, ..
+        } = state;
         let update = if own.claimed_term.is_some() {
             *election = Election::default();
             let (term, online) =
                 (term.as_mut().filter(|_| own.active_term.is_some())?, self.host.online_replicas());
             let link_of = |member: &Member| match answers.get(&member.node) {
                 Some((status, _)) if status.has_replaced(member) => Link::Gone,
-                _ if online.contains(&member.node) => Link::Online,
-                _ => Link::Offline,
+                _ if !online.contains(&member.node) => Link::Offline,
+                _ if health.is_sicker(&member.node) => Link::Sick,
+                Some((status, _)) if status.has_long_command => Link::Busy,
+                _ => Link::Online,
             };
             // A manual failover pauses all writes until its replica is in the in-sync set.
             let successors = answers.iter().filter(|(_, (status, _))| status.is_taking_over);
             successors.for_each(|(node, _)| term.end_probation(node));
             let members = term.review_members((now_ms, timeout_ms), own.offset, link_of);
             let abandoned = record.imports.iter().find(|name| fences.get(name) != Some(&true));
-            members.map(Update::SetMembers).or(abandoned.copied().map(Update::CancelImport))
+            let is_held = state.keeps_replicas(members.as_ref(), now_ms);
+            members
+                .filter(|_| !is_held)
+                .map(Update::SetMembers)
+                .or(abandoned.copied().map(Update::CancelImport))
         } else {
             let primary = view.nodes.get(&record.primary.member.node);
             let cx = Context {
@@ -263,13 +288,17 @@ impl Consensus {
                 copies_min: metadata.copies_min,
                 own: &own,
                 answers,
+                health,
+                is_empty_cache,
                 is_primary_flagged: primary.is_some_and(|primary| primary.has_failed),
                 is_primary_refusing: not_running.contains(&record.primary.member.node),
                 is_linked: view.repl.is_streaming || view.repl.is_loading,
+                is_primary_leaving: view.is_primary_leaving,
                 is_manual: view.is_failover_requested,
                 now_ms,
                 timeout_ms,
             };
+            state.is_data_lost = cx.is_data_lost();
             if unconfirmed.take_if(|it| it.poll(&cx, |id| view.nodes.contains_key(id))).is_some() {
                 self.notify();
             }

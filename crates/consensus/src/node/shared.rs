@@ -10,12 +10,11 @@ use tsubame_base::protocol::escape_arg;
 use tsubame_cluster::NodeId;
 
 use super::Consensus;
-use super::leader::VOTERS_MIN;
 use super::service::TICK;
 use super::state::{NodeView, State};
 use crate::ConsensusError::{self, NoQuorum, Refused};
 use crate::message::Request;
-use crate::metadata::Change;
+use crate::metadata::{Change, VOTERS_MIN};
 use crate::shared::{Blob, Entries, Section, SharedConfig};
 
 /// The time limit for committing a change, including the wait for earlier ones.

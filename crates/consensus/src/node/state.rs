@@ -13,6 +13,7 @@ use crate::clock::ShardClock;
 use crate::election::{Answers, Confirmation, Election};
 use crate::env;
 use crate::env::{set_clock_offset, system_ms, unix_ms};
+use crate::health::{Fault, Health};
 use crate::message::{Origin, Status};
 use crate::metadata::{Candidate, Member, Metadata, Mode, Shard};
 use crate::shared::SharedConfig;
@@ -52,6 +53,18 @@ pub(super) struct State {
     /// This node last ran for election only because no node that allows a failover could.
     pub(super) is_interim: bool,
     pub(super) answers: Answers,
+    pub(super) health: Health,
+    /// Since when this node has been trying to save its state file.
+    pub(super) unsaved_ms: Option<u64>,
+    /// Since when this primary has wanted to remove the last replica that could take over.
+    pub(super) last_removal_ms: Option<u64>,
+    /// When the shard last had a usable primary, as far as this node knows.
+    pub(super) served_ms: u64,
+    /// No copy of the shard has all committed writes.
+    pub(super) is_data_lost: bool,
+    /// The process has started without metadata.
+    pub(super) is_new: bool,
+    pub(super) has_been_ready: bool,
     /// The nodes that refused the connection for the last heartbeat.
     pub(super) not_running: BTreeSet<NodeId>,
     /// The slot migrations for which commands are suspended, and whether each is still wanted.
@@ -90,12 +103,15 @@ pub(super) struct View {
     pub(super) allows_failover: bool,
     pub(super) is_failover_requested: bool,
     pub(super) is_taking_over: bool,
+    pub(super) is_primary_leaving: bool,
     pub(super) is_settled: bool,
     /// The owner of slot 0.
     pub(super) owner: Option<NodeId>,
     pub(super) repl: ReplState,
     /// All nodes with a known address, including this one.
     pub(super) nodes: BTreeMap<NodeId, NodeView>,
+    /// Also counts the nodes that are joining, or whose address another node has taken.
+    pub(super) node_count: usize,
 }
 
 pub(super) struct NodeView {
@@ -128,10 +144,12 @@ impl View {
             allows_failover: !settings.replica_no_failover,
             is_failover_requested: cluster.is_manual_failover_ready(),
             is_taking_over: cluster.is_taking_over(),
+            is_primary_leaving: cluster.is_primary_leaving(),
             is_settled: cluster.is_settled(),
             owner: cluster.owner(0).map(|owner| cluster.node(owner).id),
             repl,
             nodes: nodes.collect(),
+            node_count: cluster.nodes().count(),
         }
     }
 }
@@ -149,6 +167,7 @@ impl State {
             mark: file.mark(),
             acked: 0,
             is_current: metadata.as_ref().is_none_or(|it| it.mode != Mode::Strong),
+            is_new: metadata.is_none(),
             metadata: metadata.map(Arc::new),
             applied: None,
             frozen_topology: None,
@@ -163,6 +182,12 @@ impl State {
             candidacy: Candidacy::None,
             is_interim: false,
             answers: Answers::new(),
+            health: Health::default(),
+            unsaved_ms: None,
+            last_removal_ms: None,
+            served_ms: now_ms,
+            is_data_lost: false,
+            has_been_ready: false,
             not_running: BTreeSet::new(),
             fences: BTreeMap::new(),
             admission: Admission::Run,
@@ -204,6 +229,10 @@ impl State {
         Some(Candidate { member: self.member()?, run: self.run })
     }
 
+    pub(super) fn is_joining(&self) -> bool {
+        self.is_new && !self.has_been_ready
+    }
+
     pub(super) fn is_member(&self) -> bool {
         self.record().zip(self.member()).is_some_and(|(record, me)| record.members.contains(&me))
     }
@@ -243,6 +272,20 @@ impl State {
         all.filter(|id| *id != self.view.me).collect()
     }
 
+    /// Returns `true` if the node reports that it can act neither as a replica nor as a voter.
+    pub(super) fn is_disabled(&self, node: &NodeId) -> bool {
+        let reported = || self.answers.get(node)?.0.fault;
+        (if *node == self.view.me { self.health.fault } else { reported() })
+            .is_some_and(Fault::is_disabling)
+    }
+
+    /// Returns `true` if the node has answered the last heartbeat, and is not disabled.
+    pub(super) fn is_working(&self, node: &NodeId) -> bool {
+        let has_answered =
+            self.answers.contains_key(node) && !self.health.heartbeats.contains(node);
+        (has_answered || *node == self.view.me) && !self.is_disabled(node)
+    }
+
     /// Changes what this node knows about the clock of its shard, and the server's time with it.
     pub(super) fn update_clock(&mut self, update: impl FnOnce(&mut ShardClock)) {
         let old_ms = self.clock.applied_ms();
@@ -272,6 +315,11 @@ impl State {
             offset,
             replication_id: String::new(),
             is_electable: repl.is_promotable && self.incarnation.is_some(),
+            fault: self.health.fault,
+            closed_ports: self.health.closed_ports(),
+            has_long_command: false,
+            is_leader: false,
+            is_joining: self.is_joining(),
             is_unconfirmed: self.unconfirmed.is_some(),
             allows_failover: self.view.allows_failover || self.view.is_primary,
             claimed_term: active_term.or(self.won_term().map(|record| record.term)),

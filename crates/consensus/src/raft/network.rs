@@ -31,6 +31,18 @@ pub(crate) enum RaftRequest {
     Snapshot(VoteOf<Types>, Box<Machine>),
 }
 
+impl RaftRequest {
+    /// Returns the leader or the candidate.
+    pub(crate) fn sender(&self) -> Member {
+        let vote = match self {
+            Self::Append(request) => &request.vote,
+            Self::PreVote(request) | Self::Vote(request) => &request.vote,
+            Self::Snapshot(vote, _) => vote,
+        };
+        vote.leader_id.node_id
+    }
+}
+
 impl Payload for RaftRequest {
     fn needs_authentication(&self) -> bool {
         match self {

@@ -160,7 +160,11 @@ impl Voter {
 
     pub(crate) async fn set_voters(&self, voters: BTreeSet<Member>) -> Result<(), ConsensusError> {
         for added in voters.difference(&self.voters().0) {
-            self.raft.add_learner(*added, EmptyNode {}, true).await.map_err(|_| NoQuorum)?;
+            // A node that fails meanwhile must not delay the choice of another one.
+            let time_limit = REQUEST_TIMEOUT_MIN.max(Duration::from_millis(2 * self.election_ms));
+            let caught_up =
+                tokio::time::timeout(time_limit, self.raft.add_learner(*added, EmptyNode {}, true));
+            caught_up.await.ok().and_then(Result::ok).ok_or(NoQuorum)?;
         }
         self.raft.change_membership(voters, false).await.map_err(|_| NoQuorum)?;
         // An interrupted change leaves learners behind.

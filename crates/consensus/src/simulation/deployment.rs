@@ -112,8 +112,13 @@ impl Deployment {
         report.map_or(ShardState::None, |it| it.state)
     }
 
-    pub(super) fn status(&self, node: usize) -> Option<Status> {
-        Some(self.process(node)?.call(|it| it.inspect()).0)
+    pub(super) fn is_ready(&self, node: usize) -> bool {
+        self.process(node).is_some_and(|it| it.call(|it| it.check_ready().is_ok()))
+    }
+
+    /// Returns the sum of the terms, which every election increases.
+    pub(super) fn terms(&self) -> u64 {
+        self.metadata.iter().flat_map(|it| it.shards.values()).map(|it| it.term).sum()
     }
 
     pub(super) fn inject(&mut self, node: usize, fault: Fault) {
@@ -227,6 +232,17 @@ impl Deployment {
     fn step(&mut self) {
         env::world(|it| it.now_ms += STEP_MS);
         env::deliver();
+        // A group without persistence continues empty once no process has any data.
+        if self.setup.is_group
+            && self.setup.persistence == Persistence::None
+            && self
+                .nodes
+                .iter()
+                .flat_map(|it| &it.process)
+                .all(|it| it.server.data.lock().log.is_empty())
+        {
+            self.shards[0].acknowledged.clear();
+        }
         for node in 0..self.nodes.len() {
             env::world(|it| it.current = node);
             if self.nodes[node].process.is_none() {
@@ -287,8 +303,8 @@ impl Deployment {
                 (self.machines_of(&report.members), self.machines_of(&report.voters));
             let role = if report.is_leader { ", leader" } else { "" };
             let text = format!(
-                "{:?} in term {} with {members}, voters {voters}{role}",
-                report.state, report.term
+                "{:?} in term {} with {members}, voters {voters}{role}, fault {:?}",
+                report.state, report.term, report.fault
             );
             if text != self.nodes[node].description {
                 self.trace(format_args!("    node {node}: {text}"));

@@ -44,7 +44,7 @@ impl Gossip {
                 }
                 Output::Save { fsync } => {
                     let has_failed = server.cluster.save_pending(fsync).is_err();
-                    server.data.lock().has_exited |= has_failed;
+                    server.data.lock().has_exited |= has_failed && !server.is_save_best_effort();
                 }
                 Output::Connect { link, ip, .. } => {
                     self.links.insert(link, address.connect(&ip, Port::Bus, Packet::Connect));

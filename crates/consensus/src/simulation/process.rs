@@ -103,7 +103,7 @@ impl Process {
         let _guard = runtime.enter();
         let cluster = Arc::new(open_cluster(setup.priority_zero == Some(address.machine)));
         cluster.save(true).ok()?;
-        let server = Arc::new(Server::new(setup.persistence, cluster.clone(), address.clone()));
+        let server = Arc::new(Server::new(setup, cluster.clone(), address.clone()));
         let group = GroupOptions { name: "group".into(), size: setup.nodes, sentinel_port: 0 };
         let options = Options {
             path: NODES_FILE.into(),

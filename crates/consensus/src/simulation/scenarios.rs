@@ -6,10 +6,10 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-use super::deployment::{Deployment, Fault, Setup, TIMEOUT_MS};
+use super::deployment::{Deployment, Fault, RECOVERY_MS, Setup, TIMEOUT_MS};
 use super::server::Persistence;
-use crate::Operation;
 use crate::env::{self, DiskState, Port, below};
+use crate::{Operation, ShardState};
 
 const GROUP: Setup = Setup {
     nodes: 3,
@@ -78,7 +78,14 @@ fn choose<T: Copy>(values: &[T]) -> T {
 /// Returns a deployment with an append-only file, and a sickness. Eight seeds cover all pairs.
 fn form_with_sickness(seed: u64) -> (Deployment, Fault) {
     let persistence = [Persistence::Always, Persistence::EverySec][seed as usize / 4 % 2];
-    (form(Setup { persistence, ..choose(&[GROUP, GROUP, CLUSTER]) }), SICKNESSES[seed as usize % 4])
+    (
+        form(Setup {
+            persistence,
+            copies_min: choose(&[1, 2, 2]),
+            ..choose(&[GROUP, GROUP, CLUSTER])
+        }),
+        SICKNESSES[seed as usize % 4],
+    )
 }
 
 /// Injects overlapping faults. Returns `true` if some shard served while the last ones lasted.
@@ -182,4 +189,78 @@ fn five_members_survive_any_two_failures() {
 #[test]
 fn member_with_priority_0_is_not_the_first_primary() {
     for_seeds(8, |_| assert_ne!(form(Setup { priority_zero: Some(0), ..GROUP }).primary(), 0));
+}
+
+#[test]
+fn sick_replica_leaves_the_in_sync_set() {
+    for_seeds(8, |seed| {
+        let (mut it, fault) = form_with_sickness(seed);
+        let (primary, terms) = (it.primary(), it.terms());
+        let copies = |it: &Deployment| {
+            it.process(primary).unwrap().call(|it| it.report()).unwrap().members.len()
+        };
+        it.inject((primary + 2) % it.setup.nodes, fault);
+        it.run_until("the replica has left", 3 * TIMEOUT_MS, |it| copies(it) == 2);
+        it.await_writes(TIMEOUT_MS / 2, TIMEOUT_MS);
+        assert_eq!((copies(&it), it.terms()), (2, terms));
+    });
+}
+
+#[test]
+fn roles_do_not_change_while_all_members_are_equally_sick() {
+    for_seeds(8, |seed| {
+        let (mut it, fault) = form_with_sickness(seed);
+        let terms = it.terms();
+        (0..it.setup.nodes).for_each(|node| it.inject(node, fault));
+        it.run(5 * TIMEOUT_MS);
+        assert_eq!(it.terms(), terms);
+        it.heal_all();
+        it.check_progress();
+    });
+}
+
+#[test]
+fn rolling_restart_without_volumes_waits_for_the_votes() {
+    for_seeds(3, |seed| {
+        let nodes = 3 + seed as usize % 3;
+        let mut it = form(Setup { nodes, persistence: Persistence::None, ..GROUP });
+        for node in 0..nodes {
+            it.inject(node, Fault::Wipe);
+            it.run(below(2) * below(2 * TIMEOUT_MS));
+            it.heal(node);
+            it.run_until("the member is ready", RECOVERY_MS, |it| it.is_ready(node));
+        }
+        it.await_all_in_sync();
+    });
+}
+
+#[test]
+fn group_of_four_replaces_a_failed_voter() {
+    for_seeds(2, |_| {
+        let mut it = form(Setup { nodes: 4, ..GROUP });
+        for _ in 0..2 {
+            it.inject(it.primary(), Fault::Kill);
+            it.await_writes(2 * TIMEOUT_MS, RECOVERY_MS);
+            assert_eq!(
+                (0..4).find(|node| it.process(*node).is_some() && !it.is_ready(*node)),
+                None
+            );
+        }
+    });
+}
+
+#[test]
+fn only_a_complete_group_without_persistence_resumes_empty() {
+    for_seeds(2, |seed| {
+        let persistence = [Persistence::None, Persistence::EverySec][seed as usize % 2];
+        let mut it = form(Setup { persistence, priority_zero: Some(2), ..GROUP });
+        let is_down = |it: &Deployment| it.process(0).unwrap().consensus.is_down();
+        (0..3).for_each(|node| it.inject(node, Fault::Kill));
+        (0..2).for_each(|node| it.heal(node));
+        it.run_until("the outage is reported", RECOVERY_MS, is_down);
+        it.heal(2);
+        it.run(4 * TIMEOUT_MS);
+        let has_resumed = (0..2).any(|node| it.state(node) == ShardState::Serving);
+        assert_eq!([has_resumed, !is_down(&it)], [persistence == Persistence::None; 2]);
+    });
 }

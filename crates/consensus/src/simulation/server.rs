@@ -12,11 +12,11 @@ use tsubame_cluster::state::{ReplState, Role};
 use tsubame_cluster::{ClusterHandle, NodeId, SlotSet, TermStart};
 use tsubame_transport::tls::TlsContext;
 
-use super::deployment::TIMEOUT_MS;
+use super::deployment::{Setup, TIMEOUT_MS};
 use super::process::{Address, Packet, Socket};
 use crate::env::{self, DiskState, Port, now_ms};
 use crate::{
-    Admission, Blob, Consensus, ConsensusError, Fsync, Host, LoadedData, Origin, Section,
+    Admission, Blob, Consensus, ConsensusError, Fault, Fsync, Host, LoadedData, Origin, Section,
     ServerRole,
 };
 
@@ -33,7 +33,7 @@ pub(super) struct Server {
     pub(super) cluster: Arc<ClusterHandle>,
     /// Never held during a call of the service.
     pub(super) data: Mutex<Data>,
-    persistence: Persistence,
+    setup: Setup,
     address: Address,
     consensus: OnceLock<Weak<Consensus>>,
 }
@@ -76,12 +76,8 @@ impl Data {
 }
 
 impl Server {
-    pub(super) fn new(
-        persistence: Persistence,
-        cluster: Arc<ClusterHandle>,
-        address: Address,
-    ) -> Self {
-        Self { cluster, data: Mutex::default(), persistence, address, consensus: OnceLock::new() }
+    pub(super) fn new(setup: Setup, cluster: Arc<ClusterHandle>, address: Address) -> Self {
+        Self { cluster, data: Mutex::default(), setup, address, consensus: OnceLock::new() }
     }
 
     pub(super) fn load(&self, consensus: &Arc<Consensus>) {
@@ -94,7 +90,7 @@ impl Server {
         }
         let origin = Origin { has_data: !data.log.is_empty(), source: None };
         drop(data);
-        let is_from_aof = self.persistence != Persistence::None;
+        let is_from_aof = self.setup.persistence != Persistence::None;
         consensus.data_loaded(&LoadedData { position: self.position(), is_from_aof, origin });
     }
 
@@ -160,7 +156,7 @@ impl Server {
 
     /// With `everysec`, the workers write the file themselves.
     fn is_blocked(&self) -> bool {
-        self.persistence == Persistence::EverySec && self.data.lock().hung_ms.is_some()
+        self.setup.persistence == Persistence::EverySec && self.data.lock().hung_ms.is_some()
     }
 
     fn has_hung(&self) -> bool {
@@ -169,11 +165,11 @@ impl Server {
 
     fn write_aof(&self) {
         let (mut data, now_ms) = (self.data.lock(), now_ms());
-        let is_always = self.persistence == Persistence::Always;
+        let is_always = self.setup.persistence == Persistence::Always;
         let synced = env::disk(|disk| {
             match disk.state {
-                _ if self.persistence == Persistence::None || disk.aof_synced == data.log.len() => {
-                }
+                _ if self.setup.persistence == Persistence::None
+                    || disk.aof_synced == data.log.len() => {}
                 DiskState::Hung => _ = data.hung_ms.get_or_insert(now_ms),
                 DiskState::Full if is_always => data.has_exited = true,
                 DiskState::Full => data.has_aof_error = true,
@@ -259,7 +255,7 @@ impl Server {
         if !is_writable || self.consensus().prepare_full_sync().is_err() {
             return self.data.lock().close_links();
         }
-        if self.persistence != Persistence::None {
+        if self.setup.persistence != Persistence::None {
             env::disk(|it| {
                 (it.aof_id, it.aof, it.aof_synced) = (id.clone(), log.clone(), log.len())
             });
@@ -317,10 +313,22 @@ impl Host for Server {
     }
 
     fn fsync(&self) -> Fsync {
-        match self.persistence {
+        match self.setup.persistence {
             Persistence::Always => Fsync::UpTo(env::disk(|it| it.aof_synced as u64)),
             _ => Fsync::Off,
         }
+    }
+
+    fn disk_fault(&self) -> Option<Fault> {
+        (self.has_hung() || self.data.lock().has_aof_error).then_some(Fault::Disk)
+    }
+
+    fn is_persistent(&self) -> bool {
+        self.setup.persistence != Persistence::None
+    }
+
+    fn has_long_command(&self) -> bool {
+        false
     }
 
     fn online_replicas(&self) -> Vec<NodeId> {
@@ -373,7 +381,7 @@ impl BusHost for Server {
             is_streaming: data.is_streaming,
             is_loading: false,
             is_promotable: is_primary || !data.has_aof_error,
-            has_aof: self.persistence != Persistence::None,
+            has_aof: self.setup.persistence != Persistence::None,
         }
     }
 
@@ -404,7 +412,7 @@ impl BusHost for Server {
     }
 
     fn is_save_best_effort(&self) -> bool {
-        false
+        self.setup.is_group
     }
 
     fn deliver_published(&self, _: bool, _: &[u8], _: &[u8]) {}

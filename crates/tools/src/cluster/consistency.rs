@@ -1,6 +1,8 @@
 //! `tsubame cluster consistency` and `voters`, and the steps that strong consistency adds to the
 //! other subcommands.
 
+use std::time::{Duration, Instant};
+
 use serde_json::json;
 use tsubame_base::CompactSort;
 
@@ -11,6 +13,9 @@ use crate::common::{Info, Report, Result, Session, wait_for};
 
 pub(super) const COMMAND: &str = "CLUSTER CONSISTENCY";
 const VOTERS_MIN: usize = 3;
+
+/// Within this time, a heartbeat to a node that has stopped fails.
+const NOTICE_TIME: Duration = Duration::from_secs(3);
 
 /// A reachable node and its `CLUSTER INFO`.
 pub(super) type NodeState<'a> = (&'a Member, Info);
@@ -225,6 +230,30 @@ pub(super) async fn read_states(cluster: &Cluster) -> Result<Vec<NodeState<'_>>>
     Ok(states)
 }
 
+/// Like [`read_states`], but gives the nodes time to notice that another one has just stopped.
+pub(super) async fn read_settled_states(cluster: &Cluster) -> Result<Vec<NodeState<'_>>> {
+    let started = Instant::now();
+    loop {
+        let states = read_states(cluster).await?;
+        if started.elapsed() > NOTICE_TIME || find_hidden(cluster, &states).is_none() {
+            return Ok(states);
+        }
+        tokio::time::sleep(NOTICE_TIME / 20).await;
+    }
+}
+
+/// Returns a member that other nodes reach, but this tool does not.
+pub(super) fn find_hidden<'a>(
+    cluster: &'a Cluster,
+    states: &[NodeState<'_>],
+) -> Option<&'a Member> {
+    let is_leader =
+        |id| states.iter().any(|(_, it)| it.text("cluster_metadata_other_leader") == id);
+    cluster.members.iter().find(|it| {
+        !it.is_up() && (fault_of(states, it.id.as_str()).is_some() || is_leader(it.id.as_str()))
+    })
+}
+
 /// Returns the `CLUSTER INFO` with the newest metadata, if the cluster depends on its voters.
 pub(super) fn newest_if_voting<'a>(states: &'a [NodeState<'_>]) -> Option<&'a Info> {
     newest(states).filter(|info| !is_async(info) || !shared_config::names(info).is_empty())
@@ -236,7 +265,27 @@ fn newest<'a>(states: &'a [NodeState<'_>]) -> Option<&'a Info> {
 
 /// Returns `true` if a node leads a majority of the voters.
 pub(super) fn has_leader(states: &[NodeState<'_>]) -> bool {
-    states.iter().any(|(_, info)| info.number("cluster_metadata_leader") == 1)
+    let is_hidden = |id: &str| !id.is_empty() && states.iter().all(|(it, _)| it.id.as_str() != id);
+    states.iter().any(|(_, info)| {
+        info.number("cluster_metadata_leader") == 1
+            || is_hidden(info.text("cluster_metadata_other_leader"))
+    })
+}
+
+/// Returns the fault that a node reports about itself, such as `none`. Returns `None` unless this
+/// tool or another node reaches it, so that it is known to be running.
+pub(super) fn fault_of<'a>(states: &'a [NodeState<'_>], id: &str) -> Option<&'a str> {
+    let own = states.iter().find(|(member, _)| member.id.as_str() == id);
+    let mut reports =
+        states.iter().flat_map(|(_, info)| info.text("cluster_shard_peers").split(','));
+    own.map(|(_, info)| info.text("cluster_node_fault"))
+        .or_else(|| reports.find_map(|it| it.strip_prefix(id)?.strip_prefix('=')))
+}
+
+/// Returns `true` if a majority of the voters is known to be running.
+pub(super) fn has_running_majority(states: &[NodeState<'_>]) -> bool {
+    let voters = newest(states).map_or("", |it| it.text("cluster_voters")).split_terminator(',');
+    voters.clone().filter(|id| fault_of(states, id).is_some()).count() > voters.count() / 2
 }
 
 /// Asks all reachable nodes, and returns the result of [`newest_if_voting`].

@@ -55,6 +55,7 @@ pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<
     }
     cluster.members.iter().filter(|member| has_slots(member)).for_each(|own| it.check_shard(own));
     cluster.members.iter().for_each(|member| it.check_reachable(member));
+    cluster.members.iter().for_each(|member| it.check_fault(member));
     for (member, state) in states {
         it.check_role(member, state);
         it.check_resources(member, state);
@@ -122,10 +123,7 @@ impl Diagnosis<'_> {
             ),
             "waiting" => (
                 "its primary is waiting for a replica or for the voters",
-                Some(format!(
-                    "If this lasts, restore the unreachable nodes, or run {}",
-                    self.command("recover", "")
-                )),
+                Some("Solve the other problems, or check that it reaches the bus ports of the others".to_owned()),
             ),
             _ if running < 2 => (
                 "it has no running replica, so it cannot fail over",
@@ -133,7 +131,22 @@ impl Diagnosis<'_> {
             ),
             _ => return,
         };
+        // A node that cannot read the metadata does not know whether its copy is complete.
+        let may_be_complete = |(member, state): &NodeState<'_>| {
+            member.shard() == primary.id
+                && !matches!(
+                    state.text("cluster_shard_state"),
+                    "" | "down" | "out-of-sync" | "unconfirmed"
+                )
+        };
+        let is_cut_off =
+            !primary.is_up() && consistency::fault_of(self.states, primary.id.as_str()).is_some();
         let remedy = remedy.unwrap_or_else(|| {
+            if self.is_strong() && (is_cut_off || self.states.iter().any(may_be_complete)) {
+                return "If no failover follows, solve the other problems".to_owned();
+            } else if self.cluster.members.iter().all(|it| it.is_up() || it.shard() != primary.id) {
+                return format!("If no failover follows, run {}", self.command("recover", ""));
+            }
             format!(
                 "If no failover follows, start the nodes of the {unit}. If they are lost, run {}",
                 self.command("recover", "")
@@ -162,6 +175,9 @@ impl Diagnosis<'_> {
         }
         let remedy = match cause.contains("max number of clients") {
             true => "Close idle connections to it, or raise maxclients".to_owned(),
+            false if consistency::fault_of(self.states, member.id.as_str()).is_some() => {
+                "It is running. Check its disk, and the network to its client port".to_owned()
+            }
             false => {
                 let remove = self.command("remove-node", member.id.as_str());
                 let when = if has_slots(member) { " once it is no longer the primary" } else { "" };
@@ -169,6 +185,35 @@ impl Diagnosis<'_> {
             }
         };
         self.add(format!("{} is unreachable ({cause})", member.address), remedy);
+    }
+
+    fn check_fault(&mut self, member: &Member) {
+        let mut shard = self.cluster.members.iter().filter(|it| it.shard() == member.shard());
+        let (problem, remedy) = match consistency::fault_of(self.states, member.id.as_str()) {
+            Some("disk") => {
+                ("has a disk that is failing or does not respond", "Free or repair its disk")
+            }
+            Some("stalled") => {
+                ("has a stalled worker", "Check its disk and its log, or restart it")
+            }
+            Some("client-port") => (
+                "has a client port that the other nodes cannot reach",
+                "Check the firewall, and the address that it announces",
+            ),
+            // Otherwise the cause is reported for another node, or for the shard.
+            Some("peers")
+                if shard.any(|it| {
+                    consistency::fault_of(self.states, it.id.as_str()) == Some("none")
+                }) =>
+            {
+                (
+                    "reaches too few other nodes",
+                    "If this lasts, check that it can connect to their bus ports",
+                )
+            }
+            _ => return,
+        };
+        self.add(format!("{} {problem}", member.address), remedy);
     }
 
     fn check_role(&mut self, member: &Member, state: &Info) {
@@ -308,13 +353,20 @@ impl Diagnosis<'_> {
         let has_leader = consistency::has_leader(states);
         if !has_leader {
             let blocked = if self.is_strong() { "failover" } else { "a change of shared values" };
-            let remedy = format!(
-                "Start a majority of the voters. If they are lost, run {}",
-                self.command("recover", "")
-            );
+            let remedy = match consistency::has_running_majority(states) {
+                true => {
+                    "A majority of them is running. If this lasts, check their disks, and that \
+                         they reach each other's bus ports"
+                        .to_owned()
+                }
+                false => format!(
+                    "Start a majority of the voters. If they are lost, run {}",
+                    self.command("recover", "")
+                ),
+            };
             self.add(format!("the voters have no leader, so {blocked} is not possible"), remedy);
         }
-        let is_running = |id: &&str| states.iter().any(|(member, _)| member.id.as_str() == *id);
+        let is_running = |id: &&str| consistency::fault_of(states, id).is_some();
         for id in voters.split_terminator(',').filter(|id| !is_running(id)) {
             let remedy = match has_leader {
                 true => "Start it, or remove it. Another node then takes its place",

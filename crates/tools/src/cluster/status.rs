@@ -29,15 +29,26 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
     report.set("nodes", members.iter().map(|member| to_json(member, lag(member))).collect());
     report.say(&table(members.iter().map(|member| to_row(member, lag(member)))));
 
-    let states = consistency::read_states(&cluster).await?;
+    let states = consistency::read_settled_states(&cluster).await?;
     let is_forming = problems::is_forming(&cluster, states.iter().map(|(_, state)| state));
     if consistency::newest_if_voting(&states).is_some() && !is_forming {
         consistency::show(report, &cluster, &states);
     }
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     for (member, node) in cluster.reachable() {
-        if migrate::is_running(node).await? {
+        let is_running = migrate::is_running(node).await;
+        if is_running.as_ref().is_err_and(|it| it.reply().is_some_and(|it| it.starts_with("BUSY")))
+        {
+            report.warn(format!("{} is busy with a script", member.address));
+        } else if is_running? {
             report.warn(format!("{} is migrating slots", member.address));
+        }
+    }
+    for (member, state) in &states {
+        for name in state.text("cluster_overridden_settings").split_terminator(',') {
+            let (address, remedy) = (&member.address, tsubame_config::remedy_for_overridden(name));
+            report
+                .warn(format!("the shared configuration overrides {name} of {address}. {remedy}"));
         }
     }
     let problems = problems::find(&cluster, &states).await?;

@@ -9,7 +9,7 @@ use tsubame_base::protocol::Args;
 use tsubame_consensus::Blob;
 
 use crate::commands::{CommandError, CommandResult, Cx, SharedCx};
-use crate::node::shared_config::users as shared;
+use crate::node::shared_config::{LocalConfig, users as shared};
 use crate::server::Server;
 use crate::session::ClientFlags;
 
@@ -55,6 +55,7 @@ pub(super) fn deluser_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandR
 pub(super) fn load(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let Server { users, config, .. } = &**cx.server;
     let outcome = users.replace_all(read_users(cx.server)?, &config.requirepass.get());
+    LocalConfig::of(cx.server).record_users(users.all());
     disconnect_clients(cx, &outcome);
     cx.reply.ok();
     Ok(())
@@ -64,7 +65,9 @@ pub(super) fn load_shared(cx: &mut SharedCx<'_>, _args: &Args<'_>) -> CommandRes
     let old = cx.entries.clone();
     // A file without the default user must not reset it to this node's outdated `requirepass`.
     cx.entries.retain(|name, _| **name == *DEFAULT_USER.as_bytes());
-    for mut user in read_users(cx.server)? {
+    let users = read_users(cx.server)?;
+    LocalConfig::of(cx.server).record_users(users.iter().cloned().map(Arc::new).collect());
+    for mut user in users {
         user.creation_id = shared::find_or_create(cx.server, &old, &user.name)?.creation_id;
         cx.entries.insert(Blob::new(&user.name), shared::encode(cx.server, &user)?);
     }
@@ -85,6 +88,7 @@ pub(super) fn save(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
              information",
         )
     })?;
+    LocalConfig::of(cx.server).record_users(users);
     cx.reply.ok();
     Ok(())
 }

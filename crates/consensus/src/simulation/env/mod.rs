@@ -17,7 +17,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub(crate) use disk::{
     Disk, DiskState, RecordFile, disk, in_background, read_to_string, replace_file,
 };
-pub(crate) use network::{Network, Port, Route, RpcStream, deliver, ip_of, machine_at, send};
+pub(crate) use network::{
+    Network, Port, Route, RpcStream, deliver, ip_of, machine_at, probe_port, send,
+};
 pub(crate) use runtime::RaftRuntime;
 
 const EPOCH_MS: u64 = 1_700_000_000_000;

@@ -81,12 +81,16 @@ impl Drop for RpcStream {
     }
 }
 
+pub(crate) async fn probe_port(_: Option<IpAddr>, (ip, _): (String, u16)) -> io::Result<()> {
+    connect(&ip, Port::Client).await.map(drop)
+}
+
 pub(crate) fn ip_of(machine: usize) -> IpAddr {
     [10, 0, 1, machine as u8].into()
 }
 
 pub(crate) fn machine_at(ip: &str) -> usize {
-    ip.rsplit('.').next().unwrap().parse().unwrap()
+    ip.rsplit('.').next().and_then(|it| it.parse().ok()).expect("the address of a machine")
 }
 
 /// Calls `arrive` in a later step. The packets of a route keep their order.

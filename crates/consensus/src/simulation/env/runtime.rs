@@ -27,7 +27,9 @@ impl AsyncRuntime for RaftRuntime {
     type Mutex<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::Mutex<T>;
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        Seeded::scope(super::random(), async { Seeded::thread_rng() }).now_or_never().unwrap()
+        Seeded::scope(super::random(), async { Seeded::thread_rng() })
+            .now_or_never()
+            .expect("it does not wait")
     }
 
     fn spawn<T: Future<Output: Send + 'static> + Send + 'static>(

@@ -38,6 +38,19 @@ pub(super) async fn run(session: &Session, address: &str, is_confirmed: bool) ->
         if recovery.is_empty() {
             return summarize(session, &cluster).await;
         }
+        let states = consistency::read_settled_states(&cluster).await?;
+        check_stopped(session, &cluster, &states).await?;
+        let has_bad_disk = |it: &&NodeState<'_>| {
+            matches!(it.1.text("cluster_node_fault"), "disk" | "snapshot" | "stalled")
+        };
+        if let Some((Member { address, .. }, _)) = states.iter().find(has_bad_disk)
+            && recovery.resets_voters
+            && consistency::has_running_majority(&states)
+        {
+            return refuse(format!(
+                "the voters are running; first repair the disk of {address}, or stop it"
+            ));
+        }
         recovery.describe(report, &cluster.members);
         if report.is_dry_run {
             report.say("This was a dry run. Nothing has changed.");
@@ -66,7 +79,7 @@ async fn survey(session: &Session, address: &str) -> Result<(Cluster, Survey)> {
         "the nodes to load their data, and to mark those that this tool cannot reach as failed";
     wait_for(goal, session.timeout, async || {
         let cluster = Cluster::load(&session.connector, &address).await?;
-        let states = consistency::read_states(&cluster).await?;
+        let states = consistency::read_settled_states(&cluster).await?;
         // The slots come from the node with the newest metadata.
         let revision = |state: &&NodeState<'_>| state.1.number("cluster_metadata_revision");
         let seed = states.iter().find(|(member, _)| member.address == address);
@@ -79,15 +92,17 @@ async fn survey(session: &Session, address: &str) -> Result<(Cluster, Survey)> {
         }
         let voting = consistency::newest_if_voting(&states);
         let has_lost_voters = voting.is_some() && !consistency::has_leader(&states);
-        let voters = voting.map_or("", |it| it.text("cluster_voters"));
-        let running =
-            states.iter().filter(|(member, _)| voters.contains(member.id.as_str())).count();
-        let has_majority = running > voters.split_terminator(',').count() / 2;
+        let has_majority = consistency::has_running_majority(&states);
+        let hidden = consistency::find_hidden(&cluster, &states).map(|it| it.id);
         let is_strong = voting.is_some_and(|it| !consistency::is_async(it));
         let may_fail_over = is_strong
             && !has_lost_voters
             && states.iter().any(|(_, it)| !leads(it) && !is_complete(it));
-        let awaited = if cluster.members.iter().any(|it| !it.is_up() && !it.is_failed) {
+        let awaited = if cluster
+            .members
+            .iter()
+            .any(|it| !it.is_up() && !it.is_failed && Some(it.id) != hidden)
+        {
             Some(
                 "for the unreachable nodes to be marked as failed, which takes the node timeout"
                     .into(),
@@ -119,6 +134,40 @@ async fn survey(session: &Session, address: &str) -> Result<(Cluster, Survey)> {
     })
     .await?;
     Ok(result.expect("the wait has succeeded"))
+}
+
+/// Fails if a node that the plan gives up is running, for example at a new address.
+async fn check_stopped(
+    session: &Session,
+    cluster: &Cluster,
+    states: &[NodeState<'_>],
+) -> Result<()> {
+    let lost = || cluster.members.iter().filter(|member| !member.is_up());
+    let is_full =
+        |it: &&Member| it.node.as_ref().is_err_and(|it| it.contains("max number of clients"));
+    if let Some(member) = lost().find(is_full).or(consistency::find_hidden(cluster, states)) {
+        return refuse_running(member, &member.address);
+    }
+    let Some((_, seed)) = cluster.reachable().next().filter(|_| lost().count() > 0) else {
+        return Ok(());
+    };
+    for name in seed.config("group-members").await.unwrap_or_default().split_terminator(',') {
+        let address = name.split('@').next().unwrap_or(name).trim();
+        let Ok(node) = session.connector.connect(address).await else { continue };
+        let id: String = node.call("CLUSTER MYID", &[]).await.unwrap_or_default();
+        if let Some(member) = lost().find(|member| member.id.as_str() == id) {
+            return refuse_running(member, address);
+        }
+    }
+    Ok(())
+}
+
+fn refuse_running<T>(member: &Member, address: &str) -> Result<T> {
+    refuse(format!(
+        "node {} is running at {address}, and may have the best copy. Make it reachable for this \
+         tool and the other nodes, or stop it",
+        member.id
+    ))
 }
 
 /// Returns [`Survey::shards`]. An unreachable node is in the shard in which `seed` lists it.

@@ -1,4 +1,4 @@
-//! Accounting of the memory that the admin port uses on behalf of its clients.
+//! Accounting of the memory that the admin port or the Sentinel port uses for its clients.
 //!
 //! This memory is client memory. It has a limit of its own and does not count towards `maxmemory`,
 //! so it never causes eviction.
@@ -19,21 +19,21 @@ pub struct Relay {
     pub is_over_limit: AtomicBool,
 }
 
-/// The memory usage of the admin port's clients.
+/// The memory usage of one port's clients.
 #[derive(Debug, Default)]
-pub struct AdminMemory {
-    /// Buffers of the admin port's own threads.
-    http: AtomicU64,
-    /// `http`, plus the memory of relayed connections in the event loops.
+pub struct PortMemory {
+    /// Buffers of the port's own threads.
+    buffers: AtomicU64,
+    /// `buffers`, plus the memory of relayed connections in the event loops.
     total: AtomicU64,
     /// The peak of `total` in the current period and in the previous one.
     peaks: [AtomicU64; 2],
 }
 
-impl AdminMemory {
-    /// Returns the size of the buffers of the admin port's own threads.
-    pub fn http_bytes(&self) -> u64 {
-        self.http.load(Relaxed)
+impl PortMemory {
+    /// Returns the size of the buffers of the port's own threads.
+    pub fn buffer_bytes(&self) -> u64 {
+        self.buffers.load(Relaxed)
     }
 
     /// Returns how many more bytes may be buffered. `clients_max` is `maxmemory-clients` in bytes,
@@ -43,9 +43,9 @@ impl AdminMemory {
         max.saturating_sub(self.total.load(Relaxed))
     }
 
-    /// Records that a buffer of the admin port changes its size.
-    pub fn resize_http(&self, before: u64, after: u64) {
-        self.http.fetch_add(after.wrapping_sub(before), Relaxed);
+    /// Records that a buffer of the port changes its size.
+    pub fn resize_buffer(&self, before: u64, after: u64) {
+        self.buffers.fetch_add(after.wrapping_sub(before), Relaxed);
         self.resize(before, after);
     }
 
@@ -57,9 +57,9 @@ impl AdminMemory {
         self.peaks[0].fetch_max(total.cast_signed().max(0).cast_unsigned(), Relaxed);
     }
 
-    /// Returns an upper bound for the part of `used_memory` that is admin memory.
+    /// Returns an upper bound for the part of `used_memory` that belongs to the port.
     ///
-    /// The admin threads' allocations enter `used_memory` only when it is corrected from the
+    /// The allocations of its threads enter `used_memory` only when it is corrected from the
     /// allocator's statistics. A freed buffer must therefore stay exempt until the next correction.
     pub fn exempt_bytes(&self) -> u64 {
         self.peaks[0].load(Relaxed).max(self.peaks[1].load(Relaxed))
@@ -81,10 +81,10 @@ mod tests {
 
     #[test]
     fn freed_memory_stays_exempt_for_one_whole_period() {
-        let memory = AdminMemory::default();
-        memory.resize_http(0, 1000);
-        memory.resize_http(1000, 10);
-        assert_eq!((memory.http_bytes(), memory.exempt_bytes()), (10, 1000));
+        let memory = PortMemory::default();
+        memory.resize_buffer(0, 1000);
+        memory.resize_buffer(1000, 10);
+        assert_eq!((memory.buffer_bytes(), memory.exempt_bytes()), (10, 1000));
         memory.end_period();
         assert_eq!(memory.exempt_bytes(), 1000);
         memory.end_period();
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn maxmemory_clients_only_lowers_the_limit() {
-        let memory = AdminMemory::default();
+        let memory = PortMemory::default();
         memory.resize(0, 100);
         assert_eq!(memory.available(1000), 900);
         assert_eq!(memory.available(50), 0);

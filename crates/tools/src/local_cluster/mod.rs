@@ -7,6 +7,8 @@
 //! Other servers on the machine are not affected: the tool checks that each port is served by the
 //! process that it started.
 
+mod kill_one;
+
 use std::ffi::OsString;
 use std::fs;
 use std::io;
@@ -63,15 +65,15 @@ pub(super) struct Args {
     #[arg(long, value_name = "N")]
     replicas: Option<u16>,
     /// Uses strong consistency, by default with two replicas per primary.
-    #[arg(long, conflicts_with = "kill_one")]
+    #[arg(long)]
     strong: bool,
     /// Starts a replication group for Sentinel clients, by default with two replicas.
-    #[arg(long, conflicts_with_all = ["nodes", "kill_one"])]
+    #[arg(long, conflicts_with = "nodes")]
     sentinel: bool,
     /// The first Sentinel port.
     #[arg(long, value_name = "PORT", default_value_t = 26379, requires = "sentinel")]
     sentinel_port: u16,
-    /// Kills a primary once the cluster is up, to demonstrate a failover.
+    /// Kills a primary during writes, and reports the outage and the writes that have survived.
     #[arg(long)]
     kill_one: bool,
     /// The directory for the nodes' files, instead of a temporary one.
@@ -180,7 +182,9 @@ impl Options {
                 "the client and cluster bus ports of all nodes must be in 1..65535".to_owned()
             );
         }
-        if args.kill_one && (args.nodes < 3 || replicas == 0) {
+        if args.kill_one && has_voters && replicas < 2 {
+            return Err("--kill-one with --strong needs two replicas per primary".to_owned());
+        } else if args.kill_one && !has_voters && (args.nodes < 3 || replicas == 0) {
             return Err("--kill-one needs three primaries with a replica each".to_owned());
         }
         let bus_secret = format!("{:032x}", rand::random::<u128>());
@@ -318,14 +322,14 @@ async fn form(options: &Options, nodes: &mut [Node], dir: &Path) -> io::Result<(
     if options.args.sentinel {
         wait_for_group(nodes).await?;
         announce_group(options, nodes, dir);
-        return Ok(());
+    } else {
+        let connector = options.connector.clone();
+        cluster::create(connector, &options.addresses(), options.replicas.into(), START_TIMEOUT)
+            .await?;
+        announce(options, nodes, dir);
     }
-    let connector = options.connector.clone();
-    cluster::create(connector, &options.addresses(), options.replicas.into(), START_TIMEOUT)
-        .await?;
-    announce(options, nodes, dir);
     if options.args.kill_one {
-        demo_failover(options, nodes, dir).await?;
+        kill_one::run(options, nodes, dir).await?;
     }
     Ok(())
 }
@@ -388,35 +392,6 @@ fn start_node(
     command.env(PARENT_PID_ENV, std::process::id().to_string());
     let connector = options.connector.clone();
     Ok(Node { process: command.spawn()?, port, admin_port, connector, log: path })
-}
-
-/// Kills a primary, reports how long the failover takes and restarts the node.
-async fn demo_failover(options: &Options, nodes: &mut [Node], dir: &Path) -> io::Result<()> {
-    let (port, replica) = (nodes[0].port, nodes[usize::from(options.args.nodes)].port);
-    print(&format!("Killing the primary on port {port}.\n"));
-    nodes[0].process.kill()?;
-    nodes[0].process.wait()?;
-    let killed = Instant::now();
-    let successor = &nodes[usize::from(options.args.nodes)];
-    let conn = successor.open().await?;
-    wait_for("its replica to take over", START_TIMEOUT, async || {
-        Ok(conn.info("replication").await?.text("role") == "master" && conn.is_cluster_ok().await?)
-    })
-    .await?;
-    let seconds = killed.elapsed().as_secs_f64();
-    let text = format!("Its replica on port {replica} took over after {seconds:.1} s.\n");
-    print(&text);
-    nodes[0] = start_node(options, dir, port, nodes[0].admin_port)?;
-    wait_for("the old primary to rejoin as a replica", START_TIMEOUT, async || {
-        if !nodes[0].is_up().await? {
-            return Ok(false);
-        }
-        let info = nodes[0].open().await?.info("replication").await?;
-        Ok(info.text("master_link_status") == "up")
-    })
-    .await?;
-    print(&format!("Port {port} is back, as a replica of {replica}.\n\n"));
-    Ok(())
 }
 
 fn announce(options: &Options, nodes: &[Node], dir: &Path) {

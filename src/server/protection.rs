@@ -1,0 +1,48 @@
+//! The protections that the client port shares with the Sentinel port and the admin port.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+
+use tsubame_acl::{DenialContext, DenialEvent, DenialKind};
+use tsubame_base::protocol::Args;
+use tsubame_base::sys::unix_ms;
+
+use super::Server;
+
+const PROTECTED_MODE_ERROR: &[u8] =
+    b"-DENIED Tsubame is running in protected mode because protected mode is \
+enabled and no password is set for the default user. In this mode connections are only accepted \
+from the loopback interface. To connect from elsewhere, set a password with 'requirepass', or \
+switch protected mode off with 'protected-mode no' if no untrusted host can reach the port.\r\n";
+
+impl Server {
+    /// Returns the error for a new connection that `protected-mode` rejects. `peer` is `None` for a
+    /// Unix socket.
+    pub fn protected_mode_reply(
+        &self,
+        peer: impl FnOnce() -> Option<SocketAddr>,
+    ) -> Option<&'static [u8]> {
+        let is_protected = self.config.protected_mode.get() && self.users.is_default_nopass();
+        (is_protected && !peer()?.ip().to_canonical().is_loopback()).then_some(PROTECTED_MODE_ERROR)
+    }
+
+    /// Adds a failed login to `ACL LOG`. `client` has the format of `CLIENT LIST`.
+    pub fn log_failed_login(&self, kind: DenialKind, object: &[u8], user: &[u8], client: String) {
+        let (context, object, user) = (DenialContext::Toplevel, object.to_vec(), user.to_vec());
+        let event = DenialEvent { kind, context, object, user, client, at_ms: unix_ms() };
+        self.users.log.add(event, self.config.acllog_max_len.get() as usize);
+    }
+}
+
+/// Returns `true`, and logs a warning, if a request looks like a line of an HTTP request. The caller
+/// must close the connection, because a browser would go on to send its body as commands.
+pub fn detect_http(args: &Args<'_>, connection: impl Display) -> bool {
+    let is_http = args.is(0, "post") || args.is(0, "host:");
+    if is_http {
+        tracing::warn!(
+            "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: \
+             commands to the server. Connection {connection} dropped."
+        );
+    }
+    is_http
+}
