@@ -21,8 +21,9 @@ use crate::server::command::Stop;
 /// second value applies before the first key is evicted, or a write is refused.
 const PENDING_DIVISOR: u64 = 8;
 const STRICT_PENDING_DIVISOR: u64 = 64;
-/// Fewer bytes would not pay for a dictionary.
-const PENDING_BYTES_MIN: u64 = 1 << 20;
+const PENDING_BYTES_MIN: u64 = 256 << 10;
+/// Fewer pending bytes would not pay for the first dictionary.
+const FIRST_DICTIONARY_BYTES_MIN: u64 = 1 << 20;
 /// Each free byte allows this many more, which spreads the work over the writes that fill a server.
 const PENDING_PER_FREE_BYTE: u64 = 3;
 /// The last 1/N of the limit does not count as free, because compaction leaves sparse pages behind.
@@ -133,7 +134,12 @@ impl Executor {
     pub(super) fn debt_at(&self, limit: MemoryLimit) -> u64 {
         let store = self.store();
         let pending = if store.is_tiered() { 0 } else { store.compaction.counted_pending_bytes() };
-        pending.saturating_sub(limit.pending_bytes)
+        match pending.saturating_sub(limit.pending_bytes) {
+            debt @ 1.. if store.compaction.dictionaries.generation() == 0 => {
+                debt.min(pending.saturating_sub(FIRST_DICTIONARY_BYTES_MIN))
+            }
+            debt => debt,
+        }
     }
 
     fn debt(&self, limit: MemoryLimit) -> u64 {

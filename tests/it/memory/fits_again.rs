@@ -2,12 +2,14 @@
 //! refused. Each run draws another mixture of types, sizes and schemas; `TSUBAME_MIXTURE_SEED`
 //! repeats one.
 
+use std::time::Instant;
+
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
 use crate::support::commands::{call, info};
-use crate::support::{Client, Reply, Server, encode, wait_until};
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, TIMEOUT, encode, wait_until};
 use crate::tools::cluster::{address, succeed};
 use crate::tools::import;
 
@@ -112,6 +114,28 @@ fn ok(server: &Server, line: &str) {
     assert_eq!(call(&mut server.client(), line), "+OK", "{line}");
 }
 
+/// The command holds the barrier. The other workers must not spin for their background work.
+fn digest_while_other_workers_sleep(server: &Server, workers: u128) -> String {
+    let (mut client, start) = (server.client(), Instant::now());
+    for line in ["MULTI", "INFO stats", "DEBUG DIGEST", "INFO stats"] {
+        call(&mut client, line);
+    }
+    client.send(&[b"EXEC"]).expect("the server is running");
+    let Ok(Reply::Array(replies)) = client.read() else { panic!("the transaction has failed") };
+    let [before, after] = [0, 2].map(|index| {
+        let info = replies[index].to_string();
+        let (_, value) = info.split_once("eventloop_cycles:").expect("the field exists");
+        let digits = String::from_iter(value.chars().take_while(char::is_ascii_digit));
+        digits.parse::<u128>().expect("the field is a number")
+    });
+    let elapsed_ms = start.elapsed().as_millis();
+    assert!(
+        after - before < workers * (100 + elapsed_ms / 10),
+        "{before}, {after}, {elapsed_ms} ms"
+    );
+    replies[1].to_string()
+}
+
 /// A server that a mixture fills to 80%.
 struct Fixture {
     server: Server,
@@ -123,15 +147,15 @@ struct Fixture {
 
 impl Fixture {
     fn new(options: &str) -> Self {
+        // Beside other tests, an unoptimized server takes a minute to load this much data.
+        TIMEOUT.set(5 * TEST_TIMEOUT);
         let seed = std::env::var("TSUBAME_MIXTURE_SEED")
             .map_or(rand::random(), |it| it.parse().expect("a seed"));
         let rng = &mut StdRng::seed_from_u64(seed);
         let policies = ["noeviction", "allkeys-lru", "allkeys-lfu", "allkeys-lrm", "volatile-ttl"];
         let (policy, threads) =
             (policies[rng.random_range(0..5)], [1, 2, 16][rng.random_range(0..3)]);
-        let options = format!(
-            "--threads {threads} --enable-debug-command yes --repl-backlog-size 64kb {options}"
-        );
+        let options = format!("--threads {threads} --enable-debug-command yes {options}");
         println!("seed {seed}: {options} {policy}");
         let (server, mixture) =
             (Server::start(&words(&options)), Mixture::random(rng, "", 36 << 20));
@@ -148,7 +172,7 @@ impl Fixture {
             (number(&server, "used_memory") - number(&server, "mem_not_counted_for_evict")) / 4 * 5;
         assert!(max < 24 << 20, "the data must fit only if it is compact: {max}");
         ok(&server, &format!("CONFIG SET maxmemory {max} maxmemory-policy {policy}"));
-        let digest = call(&mut server.client(), "DEBUG DIGEST");
+        let digest = digest_while_other_workers_sleep(&server, threads);
         Self {
             server,
             mixture,
@@ -198,6 +222,10 @@ fn data_fits_after_a_full_sync_an_import_and_a_restore() {
     wait_until("the replica is in sync", || {
         info(&mut replica.client(), "replication", "master_link_status") == "up"
     });
+    // This fills the backlogs.
+    let mut writer = source.client();
+    run_all(&mut writer, &fixture.mixture.writes);
+    assert_eq!(call(&mut writer, "WAIT 1 0"), ":1");
     ok(&replica, "REPLICAOF NO ONE");
     fixture.assert_complete(&replica);
 
@@ -223,15 +251,6 @@ fn data_fits_after_all_slots_have_moved() {
     let fixture = Fixture::new("--cluster-enabled yes");
     let (old, new) = (&fixture.server, fixture.start_other());
     succeed(&format!("add-node {} {}", address(old), address(&new)));
-    let id = call(&mut new.client(), "CLUSTER MYID");
-    let nodes = call(&mut old.client(), "CLUSTER NODES");
-    let own = nodes.split("\\n").find(|line| line.contains("myself")).expect("it knows itself");
-    let ranges = own.split_once("connected ").expect("it has slots").1.split(' ');
-    let ranges = ranges.map(|it| it.split_once('-').unwrap_or((it, it)));
-    let ranges = String::from_iter(ranges.map(|(first, last)| format!("{first} {last} ")));
-    ok(old, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges}NODE {}", id.trim_matches('"')));
-    wait_until("the slots have moved", || {
-        !call(&mut old.client(), "CLUSTER SLOTS").contains(&format!(":{},", old.port))
-    });
+    succeed(&format!("remove-node {} {}", address(&new), address(old)));
     fixture.assert_complete(&new);
 }

@@ -20,6 +20,8 @@ use super::memory::MemoryUsage;
 
 /// The total is corrected if it differs from the allocator's statistics by more than this.
 const DRIFT_BYTES_MAX: i64 = 1 << 20;
+/// At a memory limit, the total may be too high by only this much, because an error costs keys.
+const EXCESS_AT_LIMIT_BYTES_MAX: i64 = 128 << 10;
 
 /// How long a reading of the allocator's statistics is cached. A reading takes 60 µs.
 const READING_CACHE_MS: u64 = 100;
@@ -159,7 +161,7 @@ impl MemoryAccounting {
         let mut reading = self.reading.lock();
         let now_ms = monotonic_ms();
         if now_ms >= reading.0 + READING_CACHE_MS {
-            self.correct_with(|| {
+            self.correct_with(DRIFT_BYTES_MAX, || {
                 let (usage, in_progress) = large_allocs::in_progress_during(MemoryUsage::read);
                 *reading = (now_ms, usage);
                 (reading.1.allocated, in_progress)
@@ -224,17 +226,17 @@ impl MemoryAccounting {
 
     /// Updates the usage of the untracked threads from the allocator's statistics.
     pub fn correct(&self) {
-        self.correct_with(|| large_allocs::in_progress_during(|| allocator::usage()[0]));
+        self.correct_with(DRIFT_BYTES_MAX, read_allocated);
     }
 
-    /// Like [`MemoryAccounting::correct`], but skipped if the last correction is less than `age_ms`
-    /// old and no untracked thread is known to have freed memory since.
+    /// Like [`MemoryAccounting::correct`], for a check of a limit. Skipped if the last correction
+    /// is less than `age_ms` old and no untracked thread is known to have freed memory since.
     pub fn correct_if_older(&self, age_ms: u64) {
         let is_due = || {
             monotonic_ms() >= self.corrected_ms.load(Ordering::Acquire) + age_ms
                 || self.has_uncorrected_release()
         };
-        self.run_once_if(is_due, || self.correct());
+        self.run_once_if(is_due, || self.correct_with(EXCESS_AT_LIMIT_BYTES_MAX, read_allocated));
     }
 
     /// All evicting workers find a correction due at the same time, but one is enough for them all.
@@ -256,7 +258,8 @@ impl MemoryAccounting {
     /// Compares the allocator's total with the live counters of the tracked threads, not with what
     /// they have published: otherwise the transient allocations of running commands would be
     /// counted. `read` returns that total, and the bytes of the allocations that were in progress.
-    fn correct_with(&self, read: impl FnOnce() -> (u64, u64)) {
+    /// The total may remain up to `excess_max` bytes too high.
+    fn correct_with(&self, excess_max: i64, read: impl FnOnce() -> (u64, u64)) {
         let threads = self.scratch.lock();
         let releases = temporary::untracked_releases();
         let untracked_before = self.untracked.load(Ordering::Acquire);
@@ -280,8 +283,12 @@ impl MemoryAccounting {
         let rest = allocated as i64 - threads.finished - untracked;
         let (min, max) = (before.0 - after.1, after.0 - before.1 + unseen);
         let drift = 0.max(rest - max).min(rest - min);
-        if drift.abs() > DRIFT_BYTES_MAX {
+        if !(-excess_max..=DRIFT_BYTES_MAX).contains(&drift) {
             self.untracked.fetch_add(drift, Ordering::Relaxed);
+        }
+        if (-excess_max..-EXCESS_AT_LIMIT_BYTES_MAX).contains(&drift) {
+            // This is not exact enough for the next check of a limit.
+            return;
         }
         self.corrected_ms.store(monotonic_ms(), Ordering::Release);
         // Bounds that are far apart can hide a release.
@@ -289,6 +296,10 @@ impl MemoryAccounting {
             self.corrected_releases.store(releases, Ordering::Release);
         }
     }
+}
+
+fn read_allocated() -> (u64, u64) {
+    large_allocs::in_progress_during(|| allocator::usage()[0])
 }
 
 fn balance([allocated, freed]: [u64; 2]) -> i64 {
@@ -416,8 +427,8 @@ mod tests {
     #[test]
     fn correction_keeps_a_free_that_follows_its_reading() {
         let accounting = MemoryAccounting::new(1);
-        accounting.correct_with(|| (100 << 20, 0));
-        accounting.correct_with(|| {
+        accounting.correct_with(DRIFT_BYTES_MAX, || (100 << 20, 0));
+        accounting.correct_with(DRIFT_BYTES_MAX, || {
             accounting.untracked.fetch_sub(8 << 20, Ordering::Relaxed);
             (100 << 20, 0)
         });
@@ -443,12 +454,12 @@ mod tests {
     #[test]
     fn correction_covers_untracked_threads() {
         let accounting = MemoryAccounting::new(2);
-        accounting.correct_with(|| (100 << 20, 0));
+        accounting.correct_with(DRIFT_BYTES_MAX, || (100 << 20, 0));
         accounting.share(0).publish();
         let used = accounting.used();
         assert!(used.abs_diff(100 << 20) < 10_000, "{used}");
         // A small difference is within the error of the allocator's statistics.
-        accounting.correct_with(|| ((100 << 20) + 100_000, 0));
+        accounting.correct_with(DRIFT_BYTES_MAX, || ((100 << 20) + 100_000, 0));
         assert_eq!(accounting.used(), used);
     }
 }

@@ -90,7 +90,11 @@ fn check_target(members: &[Member], source: &Member, target: &Member) -> Result<
 fn expected_saving(member: &Member) -> f64 {
     let saved = member.info.number("compression_saved_bytes")
         + member.info.number("hash_template_saved_bytes");
-    member.info.number("compression_pending_bytes").min(4 * saved) as f64
+    // As in the server, the factor covers the allocator's rounding. The rest is not data.
+    let bytes = 2 * member.info.number("compression_pending_bytes")
+        + member.info.number("mem_compression_dictionaries")
+        + member.info.number("mem_not_counted_for_evict");
+    bytes.min(4 * saved) as f64
 }
 
 /// Estimates the final size of each target. A plan that fails halfway would leave it nearly full.
