@@ -28,3 +28,8 @@ mod slot_set;
 
 pub use node_id::NodeId;
 pub use slot_set::{SLOTS, SlotSet};
+
+/// The part of the consensus crate's environment that `shared` uses.
+mod env {
+    pub(crate) use rand::random;
+}
