@@ -173,14 +173,15 @@ fn frozen_node_does_not_delay_publishers() {
         info(client, "memory", "used_memory").parse::<u64>().expect("a number") + (16 << 20);
     client.call(&["CONFIG", "SET", "maxmemory", &limit.to_string()]);
     second.while_stopped(|| {
-        for _ in 0..60 {
+        for _ in 0..280 {
             assert_eq!(client.call(&["PUBLISH", "news", &message]), Reply::Int(0));
         }
         assert_eq!(call_node(&first, "SET bar queues-do-not-count"), "+OK");
     });
     let dropped = dropped_messages(&first);
-    assert!((10..30).contains(&dropped), "{dropped}");
-    for _ in dropped..60 {
+    // The limit of the queue falls from 256 MB to 32 MB after a second.
+    assert!((10..250).contains(&dropped), "{dropped}");
+    for _ in dropped..280 {
         subscriber.read().expect("a queued message");
     }
     client.call(&["PUBLISH", "news", "again"]);

@@ -3,7 +3,6 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,7 +21,7 @@ use super::rpc::{self, RpcStream};
 use crate::handle::ClusterHandle;
 use crate::message::{DecodeError, FrameError, LIGHT_HEADER_LEN, Message, frame_len, peek_type};
 use crate::node::LinkId;
-use crate::state::{PUBLISH_OVERHEAD_BYTES, QueueState};
+use crate::state::{PUBLISH_OVERHEAD_BYTES, QUEUED_BYTES_MAX, QueueState};
 
 /// Maximum message size on a link that is not yet associated with a node.
 const UNKNOWN_PEER_MESSAGE_MAX: usize = 1 << 20;
@@ -47,9 +46,12 @@ enum LinkError {
 /// A batch is written once it reaches this size, even if more messages are queued.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// A link is stalled if it cannot write [`BATCH_BYTES`] for this long. That exceeds two TCP
-/// retransmissions. Publishers wait for a frozen node only if they fill its queue within this time.
-const STALL_TIME: Duration = Duration::from_secs(1);
+/// For how long a link may fail to write [`BATCH_BYTES`], and the limit of its queue after that. The
+/// first limit absorbs a short pause of a healthy node, such as two TCP retransmissions.
+const STALL_LIMITS: [(Duration, usize); 2] = [
+    (Duration::from_millis(50), 8 * QUEUED_BYTES_MAX),
+    (Duration::from_secs(1), QUEUED_BYTES_MAX),
+];
 
 /// The outgoing messages of a connection. Heartbeats and votes (`urgent`) have priority over
 /// published messages (`bulk`), which may be produced faster than the peer reads them.
@@ -98,15 +100,20 @@ impl SendQueue {
         while let Some(bulk_count) = self.next_batch(&mut batch).await {
             state.bytes.fetch_sub(bulk_count * PUBLISH_OVERHEAD_BYTES, Ordering::Relaxed);
             for chunk in batch.chunks(BATCH_BYTES) {
-                let mut write = pin!(writer.write_all(chunk));
-                if let Ok(written) = timeout(STALL_TIME, &mut write).await {
-                    written?;
-                } else {
-                    state.is_stalled.store(true, Ordering::Relaxed);
-                    self.handle.recheck_backpressure();
-                    write.await?;
-                    state.is_stalled.store(false, Ordering::Relaxed);
+                let report_stall = async {
+                    for (duration, bytes_max) in STALL_LIMITS {
+                        tokio::time::sleep(duration).await;
+                        state.stalled_bytes_max.store(bytes_max, Ordering::Relaxed);
+                        self.handle.recheck_backpressure();
+                    }
+                    std::future::pending().await
+                };
+                tokio::select! {
+                    biased;
+                    written = writer.write_all(chunk) => written?,
+                    () = report_stall => {}
                 }
+                state.stalled_bytes_max.store(0, Ordering::Relaxed);
                 let queued_bytes = state.bytes.fetch_sub(chunk.len(), Ordering::Relaxed);
                 self.handle.record_drained(queued_bytes - chunk.len());
             }

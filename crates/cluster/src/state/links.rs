@@ -1,7 +1,7 @@
 //! Tracks bus connections, associates them with nodes and sends messages on them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{Cluster, Output};
 use crate::message::{Message, MessageType};
@@ -31,8 +31,8 @@ pub struct Link {
 pub struct QueueState {
     /// Bytes queued for sending. The task subtracts them when they are written.
     pub bytes: AtomicUsize,
-    /// Set by the task while the peer reads nothing.
-    pub is_stalled: AtomicBool,
+    /// While the peer reads nothing, the size above which published messages are dropped. Otherwise 0.
+    pub stalled_bytes_max: AtomicUsize,
 }
 
 /// While more bytes are queued on a link, publishers wait or their messages are dropped.

@@ -48,7 +48,7 @@ impl Cluster {
     fn admit_publish(&mut self, key: NodeKey, link: LinkId) -> bool {
         let Some(link) = self.links.get(&link) else { return false };
         let queued_bytes = link.queued_bytes();
-        if queued_bytes > QUEUED_BYTES_MAX && !self.is_reading(link) {
+        if self.drop_threshold(link).is_some_and(|bytes_max| queued_bytes > bytes_max) {
             let node = self.node_mut(key);
             if !std::mem::replace(&mut node.is_dropping_publishes, true) {
                 tracing::warn!("Dropping published messages for node {node}: it is not reading");
@@ -63,17 +63,20 @@ impl Cluster {
         true
     }
 
-    /// The kernel of a frozen node accepts a new connection and some data. A link therefore counts
-    /// only once the node has answered a ping on it.
-    fn is_reading(&self, link: &Link) -> bool {
-        let has_answered = link.node.is_some_and(|it| self.node(it).pong_received >= link.created);
-        has_answered && !link.queue.is_stalled.load(Ordering::Relaxed)
+    /// Returns the size of the queue above which messages are dropped, or `None` if the node is
+    /// reading. The kernel of a frozen node accepts a new connection and some data. A link therefore
+    /// counts only once the node has answered a ping on it.
+    fn drop_threshold(&self, link: &Link) -> Option<usize> {
+        match link.node.is_some_and(|it| self.node(it).pong_received >= link.created) {
+            true => Some(link.queue.stalled_bytes_max.load(Ordering::Relaxed)).filter(|it| *it > 0),
+            false => Some(QUEUED_BYTES_MAX),
+        }
     }
 
     /// Returns `true` if publishers must wait.
     pub fn has_backpressure(&self) -> bool {
         let mut outbound = self.links.values().filter(|link| !link.inbound);
-        outbound.any(|link| link.queued_bytes() > QUEUED_BYTES_MAX && self.is_reading(link))
+        outbound.any(|link| link.queued_bytes() > QUEUED_BYTES_MAX && self.drop_threshold(link).is_none())
     }
 
     /// Counts published messages that were still queued when their connection closed.
