@@ -119,6 +119,12 @@ impl tsubame_consensus::Host for Host {
             || monotonic_ms() < seen_ms + SLICE_INTERVAL_MS
     }
 
+    fn awaited_offset(&self) -> Option<u64> {
+        let replication = &self.server.replication;
+        let is_reading = replication.is_reading.load(Ordering::Relaxed);
+        is_reading.then(|| replication.received.load(Ordering::Relaxed))
+    }
+
     fn online_replicas(&self) -> Vec<NodeId> {
         let replicas = self.server.replication.replicas().into_iter();
         replicas.filter(|it| it.state() == ReplicaState::Online).filter_map(|it| it.node).collect()

@@ -102,7 +102,9 @@ fn follow(JoinAddress { host, port, bus_port }: &JoinAddress, handle: &Weak<Clus
                 members(cluster).filter(|node| found.iter().any(|it| is_at(node, it))),
             );
             match named[..] {
-                [node] if is_connected(cluster, node) => former.extend(owner.replace(node.id)),
+                [node] if owner.is_none() || is_connected(cluster, node) => {
+                    former.extend(owner.replace(node.id))
+                }
                 [_, _, ..] if found.len() > 1 => owner = None,
                 _ => {}
             }

@@ -404,12 +404,12 @@ impl Applier {
             // CLIENT PAUSE also applies to the primary's writes.
             let is_paused = self.server.pause.client_pause_until(unix_ms()).is_some()
                 || is_aof_behind(&self.server);
+            let received = start_offset + queued_bytes + splitter.decoder.bytes().len() as u64;
+            self.server.replication.received.store(received, Ordering::Relaxed);
             while !is_paused && let Some(batch) = splitter.next_batch()? {
                 queued_bytes = self.queue.push(batch).await?;
             }
             let buffered_bytes = splitter.decoder.bytes().len() as u64;
-            let received = start_offset + queued_bytes + buffered_bytes;
-            self.server.replication.received.store(received, Ordering::Relaxed);
             if std::mem::take(&mut splitter.wants_ack) {
                 pending_getack =
                     Some((pending_getack.map_or(queued_bytes, |(first, _)| first), queued_bytes));
@@ -425,6 +425,7 @@ impl Applier {
             };
             // Backpressure: the rest stays with the primary, whose output buffer limit bounds it.
             let is_full = is_paused && buffered_bytes >= QUEUED_BYTES_MAX;
+            self.server.replication.is_reading.store(!is_full, Ordering::Relaxed);
             tokio::select! {
                 received = connection.read_raw(splitter.decoder.input()), if !is_full => {
                     record_received(&self.server, self.generation, received?);
@@ -439,6 +440,7 @@ impl Applier {
                     next_ack = Instant::now();
                 }
             }
+            self.server.replication.is_reading.store(false, Ordering::Relaxed);
             // A healthy primary sends PINGs even when there are no writes.
             if is_full {
                 last_received_at = Instant::now();
@@ -476,6 +478,7 @@ impl Applier {
 
 impl Drop for Applier {
     fn drop(&mut self) {
+        self.server.replication.is_reading.store(false, Ordering::Relaxed);
         self.server.replication.received.store(0, Ordering::Relaxed);
     }
 }

@@ -40,8 +40,8 @@ pub fn detect_http(args: &Args<'_>, connection: impl Display) -> bool {
     let is_http = args.is(0, "post") || args.is(0, "host:");
     if is_http {
         tracing::warn!(
-            "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: \
-             commands to the server. Connection {connection} dropped."
+            "Closing the connection {connection}: it has sent an HTTP request, which may be a \
+             cross-protocol attack from a web page"
         );
     }
     is_http

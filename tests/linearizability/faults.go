@@ -46,6 +46,7 @@ var allFaults = []fault{
 	{name: "full-disk", inject: diskFault("disk-is-full"), weight: 1, anyRole: true, isSickness: true,
 		needsAOF: true, needsPreload: true, exitsAlways: true},
 	{name: "client-port", inject: cutClientPort, weight: 1, anyRole: true, isSickness: true},
+	{name: "client-proxy", inject: stallClientProxy, weight: 1, isSickness: true},
 	{name: "bus-egress", inject: cutBusEgress, weight: 1, anyRole: true, isSickness: true},
 	{name: "truncate", inject: truncate, weight: 2, anyRole: true, needsAOF: true},
 	{name: "truncate-all", inject: killAllAndTruncate, weight: 2, needsFsync: true},
@@ -205,6 +206,11 @@ func cutOffFromReplicas(r *round) {
 // cutClientPort leaves the victim its bus, and the connections that it opens itself.
 func cutClientPort(r *round) {
 	r.network.setRefusing(r.victim.index, true, r.victim.port)
+	stallClientProxy(r)
+}
+
+// stallClientProxy lets the victim's client port accept connections, but forwards nothing.
+func stallClientProxy(r *round) {
 	r.network.block(func(_ link, port int) bool { return port == r.victim.port })
 	r.requireRecovery()
 }

@@ -50,7 +50,7 @@ pub(crate) struct Context<'a> {
     pub(crate) own: &'a Status,
     pub(crate) answers: &'a Answers,
     pub(crate) health: &'a Health,
-    /// Every member of a group without persistence has restarted, so no data can be left.
+    /// Every node of a shard without persistence has restarted, so no data can be left.
     pub(crate) is_empty_cache: bool,
     /// Gossip has flagged the primary as failed.
     pub(crate) is_primary_flagged: bool,

@@ -32,6 +32,8 @@ pub(crate) struct Health {
     pub(crate) heartbeats: Failures,
     /// Connections to the client ports in this shard.
     pub(crate) probes: Failures,
+    /// The offset at which the last probe of the primary has found its stream overdue.
+    pub(crate) overdue_offset: Option<u64>,
     /// The nodes that report a fault while this one has none.
     reports: Failures,
     now_ms: u64,
@@ -76,8 +78,14 @@ impl Failures {
 
 impl Health {
     /// Records this node's fault, and compares it with those of the others. Called at every tick.
-    pub(crate) fn update(&mut self, fault: Option<Fault>, answers: &Answers, time: (u64, u64)) {
-        (self.fault, (self.now_ms, self.timeout_ms)) = (fault, time);
+    pub(crate) fn update(
+        &mut self,
+        fault: Option<Fault>,
+        answers: &Answers,
+        now_ms: u64,
+        timeout_ms: u64,
+    ) {
+        (self.fault, self.now_ms, self.timeout_ms) = (fault, now_ms, timeout_ms);
         for (node, (status, _)) in answers {
             self.reports.record(*node, fault.is_none() && status.fault.is_some(), self.now_ms);
         }

@@ -79,6 +79,8 @@ pub(crate) struct Status {
     pub(crate) closed_ports: Vec<NodeId>,
     /// See [`crate::Host::has_long_command`].
     pub(crate) has_long_command: bool,
+    /// It has started without data, has received none, and would not save any.
+    pub(crate) is_empty_cache: bool,
     /// It has started without metadata, and has not been ready yet.
     pub(crate) is_joining: bool,
     /// It has restarted, and no other node has confirmed yet that its log is complete.
@@ -116,8 +118,6 @@ pub(crate) struct GroupStatus {
     pub(crate) known_nodes: usize,
     /// It does not have `replica-priority 0`.
     pub(crate) has_priority: bool,
-    /// See [`crate::Host::is_persistent`].
-    pub(crate) is_persistent: bool,
     /// It knows a node that owns the slots.
     pub(crate) is_founded: bool,
     /// `None` while the data is being loaded at startup.

@@ -56,6 +56,12 @@ const SLOW_FUNCTION_THRESHOLD: Duration = Duration::from_millis(1);
 /// instructions.
 const TICKS_PER_CLOCK_UPDATE: u32 = 100;
 
+/// How long a script on a replica may delay commits that need this replica.
+const COMMIT_DELAY_MS_MAX: u64 = 500;
+
+const DELAYS_COMMITS: &str =
+    "Script cancelled because it delays writes that need this replica. Run it on the primary.";
+
 const DOWN: &str = "The cluster is down";
 const DOWN_FOR_WRITES: &str = "The cluster is down and only accepts read commands";
 
@@ -186,6 +192,7 @@ fn run_locked(
         request,
         script,
         busy_tick_count: 0,
+        delays_stream_since_ms: None,
         is_in_function_stats: false,
         stop: None,
     };
@@ -219,6 +226,8 @@ struct Host<'a> {
     idle_ticks: u64,
     /// The number of calls of [`ScriptHost::tick`] since the script became busy.
     busy_tick_count: u32,
+    /// The run time at which the stream of the primary began to wait for the script.
+    delays_stream_since_ms: Option<u64>,
     /// The function is listed in `FUNCTION STATS`.
     is_in_function_stats: bool,
     /// Why this attempt is being abandoned. A Lua error carries no Rust value, so the reason waits
@@ -318,6 +327,8 @@ impl ScriptHost for Host<'_> {
         }
         if self.stop.is_some() {
             return Interrupt::Stop("abandoned");
+        } else if elapsed_ms > 0 && self.delays_commits(elapsed_ms) {
+            return Interrupt::Stop(DELAYS_COMMITS);
         }
         let (server, callee) = (&self.executor.server, self.script.callee);
         let running = &server.scripting.running;
@@ -357,6 +368,22 @@ impl ScriptHost for Host<'_> {
 }
 
 impl Host<'_> {
+    /// Returns `true` if the script has kept a replica from confirming writes for too long. A replica
+    /// that the shard can spare leaves the in-sync set instead.
+    fn delays_commits(&mut self, elapsed_ms: u64) -> bool {
+        let server = &self.executor.server;
+        let Some(consensus) = server.strong().filter(|_| !self.script.is_replay) else {
+            return false;
+        };
+        if server.replication.received.load(Ordering::Relaxed) <= server.engine.oplog.end() {
+            self.delays_stream_since_ms = None;
+            return false;
+        }
+        elapsed_ms >= *self.delays_stream_since_ms.get_or_insert(elapsed_ms) + COMMIT_DELAY_MS_MAX
+            && !self.executor.transaction.must_finish()
+            && consensus.is_needed_for_commits()
+    }
+
     /// Returns `true` if a shutdown ends this script with an error.
     ///
     /// A script that fails still commits its earlier writes, and an enclosing `EXEC` continues. A

@@ -352,6 +352,8 @@ pub struct Replication {
     good_replicas: AtomicUsize,
     /// The offset up to which the primary's stream has been received, or 0 without a link.
     pub received: AtomicU64,
+    /// The link waits for more of that stream, rather than for this server.
+    pub is_reading: AtomicBool,
     /// A snapshot with the current replication ID is being loaded while the old data is served
     /// (`repl-diskless-load swapdb`).
     pub is_async_loading: AtomicBool,
@@ -419,6 +421,7 @@ impl Default for Replication {
             replica_count: AtomicUsize::new(0),
             good_replicas: AtomicUsize::new(0),
             received: AtomicU64::new(0),
+            is_reading: AtomicBool::new(false),
             is_async_loading: AtomicBool::new(false),
             snapshots: AtomicUsize::new(0),
             has_seen_redis_7_replica: AtomicBool::new(false),

@@ -68,6 +68,25 @@ fn script_on_a_replica_does_not_hold_back_writes() {
 
 #[test]
 #[ignore = "slow"]
+fn script_on_a_replica_that_commits_need_is_cancelled() {
+    let mut group = Group::start("--cluster-node-timeout 600000 --busy-reply-threshold 10");
+    group.nodes[2].kill();
+    for read in ["GET", "KEYS"] {
+        let (mut reader, script) =
+            (group.nodes[1].client(), format!("redis.call('{read}', 'key') while true do end"));
+        reader.send(&["EVAL_RO", &script, "1", "key"]).expect("sent");
+        let reader = std::thread::spawn(move || reader.read().expect("a reply").to_string());
+        wait_until("the script ends", || {
+            assert_eq!(group.call(0, "SET key value"), "+OK");
+            reader.is_finished()
+        });
+        let reply = reader.join().expect("no panic");
+        assert!(reply.contains("delays writes that need this replica"), "{reply}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn group_that_needs_a_recovery_says_so() {
     let mut group = Group::start("--appendonly yes");
     group.nodes.iter_mut().for_each(|node| node.kill());

@@ -191,6 +191,38 @@ fn running_server_is_imported_with_all_databases() {
 #[test]
 #[ignore = "slow"]
 #[cfg(target_os = "linux")]
+fn member_that_returns_empty_at_a_new_address_replaces_the_owner_of_its_name() {
+    let env = [crate::support::preload_faults()];
+    let nodes = [(); 3].map(|()| Server::start_with_env(&[], &env));
+    let resolve = |nodes: &[Server], host: &str| {
+        for node in nodes {
+            std::fs::write(node.dir().join("member.test"), host)
+                .expect("the directory is writable");
+        }
+    };
+    resolve(&nodes, "1");
+    let [first, second] = [0, 1].map(|node| address(&nodes[node]));
+    let members = format!("--group-members {first},{second},member.test:{}", nodes[2].port);
+    let mut group = Group::convert(nodes.into(), &members);
+    group.wait_until_in_sync();
+    let lost = group.id(2);
+    group.nodes[2].kill();
+    group.wait_until("the member has failed", || group.call(0, "CLUSTER MEMBERS").contains("fail"));
+    for file in std::fs::read_dir(group.nodes[2].dir()).expect("a directory") {
+        std::fs::remove_file(file.expect("a file").path()).expect("the directory is writable");
+    }
+    resolve(&group.nodes, "24");
+    let options = format!("{} --bind 127.0.0.24 --bind-source-addr 127.0.0.24", group.options[2]);
+    group.nodes[2].spawn_again(&Vec::from_iter(options.split_whitespace()));
+    wait_until("the old ID is removed", || !group.call(0, "CLUSTER MEMBERS").contains(&lost));
+    wait_until("the group is healthy", || {
+        finish(spawn(&format!("status {first}")))["error"].is_null()
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+#[cfg(target_os = "linux")]
 fn empty_cache_resumes_after_a_restart_at_new_addresses() {
     let mut group = Group::start("");
     let ip = |node: usize| format!("127.0.0.{}", 21 + node);

@@ -4,6 +4,7 @@
  *   clock-offset      milliseconds, read at startup
  *   disk-hangs        while it exists, every fsync and every write to an AOF waits
  *   disk-is-full      if it exists, a write to an AOF fails
+ *   NAME.test         N, if this host name has the address 127.0.0.N
  *   primary-refuses   if it exists, the replication thread cannot connect */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -89,4 +90,14 @@ int connect(int fd, const void *address, socklen_t length) {
         return -1;
     }
     return syscall(SYS_connect, fd, address, length);
+}
+
+int getaddrinfo(const char *name, const char *service, const void *hints, void *result) {
+    int (*next)(const char *, const char *, const void *, void *) = dlsym(RTLD_NEXT, "getaddrinfo");
+    char address[32];
+    if (name != NULL && strstr(name, ".test") != NULL) {
+        snprintf(address, sizeof address, "127.0.0.%ld", read_number(name));
+        name = address;
+    }
+    return next(name, service, hints, result);
 }

@@ -59,7 +59,7 @@ fn incr_file_bytes(server: &Server) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|it| it.len()).max().unwrap_or(0)
 }
 
-fn limit_file_size(server: &Server, bytes: Option<u64>) {
+pub(super) fn limit_file_size(server: &Server, bytes: Option<u64>) {
     let limit = Rlimit { current: bytes, maximum: None };
     prlimit(Pid::from_raw(server.pid() as i32), Resource::Fsize, limit).expect("the server runs");
 }

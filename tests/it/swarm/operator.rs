@@ -42,6 +42,8 @@ pub(super) struct Operator<'a> {
     saved_until: Instant,
     /// When the running BGSAVE of the primary was requested.
     saving_since: Option<Instant>,
+    /// The next phase starts with a sick primary. That takes seconds, so it happens once per seed.
+    sickens_primary: bool,
 }
 
 impl<'a> Operator<'a> {
@@ -54,6 +56,7 @@ impl<'a> Operator<'a> {
             stopped: None,
             saved_until: Instant::now(),
             saving_since: None,
+            sickens_primary: plan.has(Feature::Group),
         }
     }
 
@@ -64,6 +67,9 @@ impl<'a> Operator<'a> {
         acknowledged: &AtomicUsize,
     ) {
         let ending = self.choose_ending();
+        if std::mem::take(&mut self.sickens_primary) {
+            self.replace_sick_primary(deployment);
+        }
         let (wanted, deadline) = (self.rng.random_range(500..4000), Instant::now() + PHASE_MAX);
         while acknowledged.load(Ordering::Relaxed) < wanted && Instant::now() < deadline {
             if self.plan.limits_memory() {
@@ -166,6 +172,25 @@ impl<'a> Operator<'a> {
             "master" => Ok(()),
             _ => Err(format!("{:?}", call_once(port, "CLUSTER FAILOVER").map(|it| text(&it)))),
         });
+        deployment.wait_until_stable();
+    }
+
+    /// Keeps the disk of a group's primary full until another member has taken over.
+    fn replace_sick_primary(&mut self, deployment: &mut Deployment<'_>) {
+        deployment.wait_for_copies();
+        let (node, replicas) = (deployment.primaries()[0], deployment.replicas());
+        println!("  sick primary (port {})", deployment.port(node));
+        self.let_clients_run(100);
+        full_disk::limit_file_size(&deployment.servers[node], Some(0));
+        eventually(|| {
+            if self.plan.persistence == Persistence::Rdb {
+                call_once(deployment.port(node), "BGSAVE");
+            }
+            let is_replaced =
+                replicas.iter().any(|it| info(deployment.port(it.0), "role") == "master");
+            is_replaced.then_some(()).ok_or("the sick primary is not replaced".to_owned())
+        });
+        full_disk::free(self.plan, deployment, node);
         deployment.wait_until_stable();
     }
 

@@ -93,7 +93,7 @@ features! {
     PubSub,
     /// Strong consistency, in a cluster with replicas.
     Strong,
-    /// A replication group of three nodes, with planned failovers.
+    /// A replication group of three nodes, with planned failovers and a sick primary.
     Group,
 }
 

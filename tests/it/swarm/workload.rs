@@ -524,7 +524,9 @@ impl<'a> Workload<'a> {
         for (command, reply) in commands.iter().zip(&replies) {
             let is_expected = match reply {
                 Reply::Error(error) if error.starts_with(b"MISCONF") => {
-                    self.plan.has(Feature::FullDisk) || self.plan.has(Feature::TierFaults)
+                    [Feature::FullDisk, Feature::TierFaults, Feature::Group]
+                        .iter()
+                        .any(|it| self.plan.has(*it))
                 }
                 Reply::Error(error) if error.starts_with(b"IOERR") => {
                     self.plan.has(Feature::TierFaults)

@@ -48,10 +48,8 @@ const BATCH_BYTES: usize = 64 << 10;
 
 /// For how long a link may fail to write [`BATCH_BYTES`], and the limit of its queue after that. The
 /// first limit absorbs a short pause of a healthy node, such as two TCP retransmissions.
-const STALL_LIMITS: [(Duration, usize); 2] = [
-    (Duration::from_millis(50), 8 * QUEUED_BYTES_MAX),
-    (Duration::from_secs(1), QUEUED_BYTES_MAX),
-];
+const STALL_LIMITS: [(Duration, usize); 2] =
+    [(Duration::from_millis(50), 8 * QUEUED_BYTES_MAX), (Duration::from_secs(1), QUEUED_BYTES_MAX)];
 
 /// The outgoing messages of a connection. Heartbeats and votes (`urgent`) have priority over
 /// published messages (`bulk`), which may be produced faster than the peer reads them.

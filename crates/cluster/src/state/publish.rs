@@ -76,7 +76,9 @@ impl Cluster {
     /// Returns `true` if publishers must wait.
     pub fn has_backpressure(&self) -> bool {
         let mut outbound = self.links.values().filter(|link| !link.inbound);
-        outbound.any(|link| link.queued_bytes() > QUEUED_BYTES_MAX && self.drop_threshold(link).is_none())
+        outbound.any(|link| {
+            link.queued_bytes() > QUEUED_BYTES_MAX && self.drop_threshold(link).is_none()
+        })
     }
 
     /// Counts published messages that were still queued when their connection closed.

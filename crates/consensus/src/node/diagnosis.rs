@@ -18,6 +18,15 @@ impl Consensus {
         self.gate.is_down.load(Ordering::Relaxed)
     }
 
+    /// Returns `true` if the shard has too few copies to commit a write without this node.
+    pub fn is_needed_for_commits(&self) -> bool {
+        let state = self.state.lock();
+        state.record().zip(state.metadata.as_ref()).is_some_and(|(record, metadata)| {
+            let others = record.members.iter().filter(|it| it.node != state.view.me);
+            others.count() < record.copies_needed(metadata.copies_min)
+        })
+    }
+
     /// Fails with the reason if stopping another node could now stop the shard because of this one.
     pub fn check_ready(&self) -> Result<(), &'static str> {
         use ShardState::{Eligible, InSync, Serving, TooFewCopies, Waiting};
@@ -43,7 +52,7 @@ impl Consensus {
             let copies = metadata.shard(&view.shard)?.copies_needed(metadata.copies_min);
             state.health.network_fault(&view.me, &state.shard_peers(), copies, &state.answers)
         });
-        state.health.update(fault, &state.answers, (now_ms, view.timeout_ms));
+        state.health.update(fault, &state.answers, now_ms, view.timeout_ms);
         // Every node lacks peers when it starts.
         match [old, fault].map(|it| it.filter(|it| *it != Fault::Peers)) {
             [old, Some(new)] if old != Some(new) => tracing::warn!("This node is sick: {new}"),

@@ -96,12 +96,26 @@ impl Consensus {
             let this = self.clone();
             let task = tokio::spawn(async move {
                 let is_open = this.transport.probe(node, this.request_timeout()).await;
-                let health = &mut this.state.lock().health;
+                let state = &mut *this.state.lock();
+                let is_open = is_open && !this.is_stream_stuck(state, &node);
+                let health = &mut state.health;
                 // A node that was down must not return as sick.
                 health.probes.record(node, !is_open && !health.heartbeats.contains(&node), now_ms);
             });
             *last = Some((task, now_ms));
         }
+    }
+
+    /// Returns `true` if `node` is the primary, and the link has waited since the last probe for a
+    /// part of its log. A proxy that has stopped forwarding still accepts connections.
+    fn is_stream_stuck(&self, state: &mut State, node: &NodeId) -> bool {
+        let term = state.record().map(|record| record.term);
+        let answer =
+            state.answers.get(node).filter(|it| term.is_some() && it.0.active_term == term);
+        let Some((primary, _)) = answer else { return false };
+        let overdue = (self.host.awaited_offset())
+            .filter(|offset| *offset < primary.offset && !primary.has_long_command);
+        std::mem::replace(&mut state.health.overdue_offset, overdue) == overdue && overdue.is_some()
     }
 
     /// Returns the status of every node, including this one. Fails if a node does not answer.

@@ -70,6 +70,9 @@ pub trait Host: BusHost {
     /// Returns `true` while a long command runs, for which the stream of a primary may wait.
     fn has_long_command(&self) -> bool;
 
+    /// Returns the offset at which a replica waits for more of the stream, if it is reading that.
+    fn awaited_offset(&self) -> Option<u64>;
+
     /// Returns the nodes that receive the replication stream of this server.
     fn online_replicas(&self) -> Vec<NodeId>;
 

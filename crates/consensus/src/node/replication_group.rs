@@ -82,7 +82,6 @@ impl Consensus {
             sentinel_port: group.sentinel_port,
             known_nodes: state.view.nodes.len(),
             has_priority: state.view.allows_failover,
-            is_persistent: self.host.is_persistent(),
             is_founded: state.view.owner.is_some(),
             origin: state.origin.clone(),
         })
@@ -237,19 +236,6 @@ impl Consensus {
         self.notify();
         started.map_err(|error| Refused(error.to_string().replacen("ERR ", "", 1)))
     }
-}
-
-/// Returns `true` if all members of a group are running, and none has data or would save any.
-pub(super) fn is_empty_cache(state: &State, own: &Status) -> bool {
-    let is_empty = |status: &Status| {
-        status.offset == 0
-            && status.group.as_ref().is_some_and(|it| !it.is_persistent)
-            && origin_of(status).is_some_and(|it| !it.has_data)
-    };
-    let is_back = |node: &NodeId| {
-        state.is_working(node) && state.answers.get(node).is_some_and(|it| is_empty(&it.0))
-    };
-    is_empty(own) && state.shard_peers().iter().all(is_back)
 }
 
 fn has_priority(status: &Status) -> bool {

@@ -16,7 +16,6 @@ use super::commit::Gate;
 use super::group::RaftNode;
 use super::heartbeat::Contacts;
 use super::incarnation::NodeFile;
-use super::replication_group::is_empty_cache;
 use super::shared::EditQueue;
 use super::state::{Candidacy, State, View};
 use super::synced::SyncedFile;
@@ -195,6 +194,9 @@ impl Consensus {
             group: self.group_status(state),
             replication_id,
             has_long_command,
+            is_empty_cache: status.offset == 0
+                && state.origin.as_ref().is_some_and(|it| !it.has_data)
+                && !self.host.is_persistent(),
             is_leader,
             ..status
         }
@@ -255,7 +257,8 @@ impl Consensus {
             }
             return Some(Change::AddShard { shard, primary });
         };
-        let is_empty_cache = state.is_data_lost && is_empty_cache(state, &own);
+        let is_empty_cache =
+            state.is_data_lost && own.is_empty_cache && state.are_peers_empty_caches();
         state.is_data_lost = false;
         let State {
             term, election, unconfirmed, answers, health, not_running, view, fences, ..

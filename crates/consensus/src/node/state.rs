@@ -302,6 +302,13 @@ impl State {
         }
     }
 
+    /// Returns `true` if all other nodes of the shard are running as empty caches.
+    pub(super) fn are_peers_empty_caches(&self) -> bool {
+        self.shard_peers().iter().all(|node| {
+            self.is_working(node) && self.answers.get(node).is_some_and(|it| it.0.is_empty_cache)
+        })
+    }
+
     pub(super) fn status(&self, offset: u64, voter: Option<u64>) -> Status {
         let active_term = self.active_term().map(|term| term.record().term);
         let repl = &self.view.repl;
@@ -318,6 +325,7 @@ impl State {
             fault: self.health.fault,
             closed_ports: self.health.closed_ports(),
             has_long_command: false,
+            is_empty_cache: false,
             is_leader: false,
             is_joining: self.is_joining(),
             is_unconfirmed: self.unconfirmed.is_some(),

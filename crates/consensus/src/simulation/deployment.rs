@@ -232,16 +232,16 @@ impl Deployment {
     fn step(&mut self) {
         env::world(|it| it.now_ms += STEP_MS);
         env::deliver();
-        // A group without persistence continues empty once no process has any data.
-        if self.setup.is_group
-            && self.setup.persistence == Persistence::None
-            && self
-                .nodes
-                .iter()
-                .flat_map(|it| &it.process)
-                .all(|it| it.server.data.lock().log.is_empty())
-        {
-            self.shards[0].acknowledged.clear();
+        // A shard without persistence continues empty once none of its processes has any data.
+        let shard_count = self.shards.len();
+        for (first, shard) in self.shards.iter_mut().enumerate() {
+            let mut processes =
+                self.nodes[first..].iter().step_by(shard_count).flat_map(|it| &it.process);
+            if self.setup.persistence == Persistence::None
+                && processes.all(|it| it.server.data.lock().log.is_empty())
+            {
+                shard.acknowledged.clear();
+            }
         }
         for node in 0..self.nodes.len() {
             env::world(|it| it.current = node);

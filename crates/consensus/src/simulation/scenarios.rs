@@ -264,3 +264,18 @@ fn only_a_complete_group_without_persistence_resumes_empty() {
         assert_eq!([has_resumed, !is_down(&it)], [persistence == Persistence::None; 2]);
     });
 }
+
+#[test]
+fn only_a_complete_shard_without_persistence_resumes_empty() {
+    for_seeds(2, |seed| {
+        let persistence = [Persistence::None, Persistence::EverySec][seed as usize % 2];
+        let mut it = form(Setup { persistence, ..CLUSTER });
+        (0..5).for_each(|node| it.inject(node, Fault::Kill));
+        for (returning, complete_shards) in [(0..4, 1), (4..5, 2)] {
+            returning.for_each(|node| it.heal(node));
+            it.run(RECOVERY_MS);
+            let serving = (0..5).filter(|node| it.state(*node) == ShardState::Serving).count();
+            assert_eq!(serving, if persistence == Persistence::None { complete_shards } else { 0 });
+        }
+    });
+}

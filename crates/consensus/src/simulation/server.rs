@@ -327,6 +327,10 @@ impl Host for Server {
         self.setup.persistence != Persistence::None
     }
 
+    fn awaited_offset(&self) -> Option<u64> {
+        None
+    }
+
     fn has_long_command(&self) -> bool {
         false
     }
