@@ -81,7 +81,6 @@ pub fn propagate_index_flush(server: &Server, ks: &mut Keyspace<'_>) {
 /// The caller holds the global barrier.
 pub fn forget_indexes(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
     server.search.unsynced_flush.lock().take();
-    server.search.synced_owners.lock().clear();
     server.search.unknown_since.lock().take();
     if server.search.catalog().has_entries() {
         replace_indexes(server, Catalog::default());

@@ -35,6 +35,7 @@ mod transaction;
 
 pub use self::executor::Executor;
 pub use admission::Restrictions;
+pub use admission::background::BackgroundWriter;
 pub use admission::redirect::blocked_client_redirect;
 pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;

@@ -18,7 +18,6 @@ use tsubame_base::shard::AtomicSlotSet;
 use tsubame_base::sys::TemporaryMemory;
 
 use super::SlotSet;
-use super::first_slot::FirstSlot;
 use super::node_id::NodeId;
 use super::nodes_conf::NodesFile;
 use super::settings::Millis;
@@ -49,7 +48,6 @@ pub struct ClusterHandle {
     queue_memory: TemporaryMemory,
     /// The [`Ticks`] value at which this node stops accepting writes.
     writable_until: AtomicU64,
-    slot_changes: AtomicU64,
     ticks: Ticks,
     clock: fn() -> Clocks,
 }
@@ -84,7 +82,6 @@ struct Shared {
     owned_slots: SlotSet,
     /// The serial of the last state in which this node gained slots, until that state is synced.
     unsynced_claim: Option<u64>,
-    first_slot: Option<FirstSlot>,
 }
 
 /// Replaces the text of `nodes.conf`, durably if the second argument is `true`.
@@ -115,7 +112,6 @@ impl ClusterHandle {
             shared: Mutex::new(Shared {
                 owned_slots: cluster.myself().slots.clone(),
                 unsynced_claim: None,
-                first_slot: None,
                 cluster,
                 outputs: VecDeque::new(),
                 save_serial: 0,
@@ -128,7 +124,6 @@ impl ClusterHandle {
             has_backpressure: AtomicBool::new(false),
             queue_memory: TemporaryMemory::default(),
             writable_until: AtomicU64::new(0),
-            slot_changes: AtomicU64::new(0),
             ticks: Ticks::new(),
             clock,
         }
@@ -298,8 +293,7 @@ impl ClusterHandle {
 
     /// The part of [`Self::apply`] after the change. It is not generic, so it is compiled once.
     fn finish_change(&self, mut shared: MutexGuard<'_, Shared>, now: Millis) -> Option<bool> {
-        let Shared { cluster, outputs, save_serial, owned_slots, unsynced_claim, first_slot } =
-            &mut *shared;
+        let Shared { cluster, outputs, save_serial, owned_slots, unsynced_claim } = &mut *shared;
         let new_outputs = cluster.flush(now);
         let save = new_outputs.iter().find_map(|output| match output {
             Output::Save { fsync } => Some(*fsync),
@@ -312,19 +306,11 @@ impl ClusterHandle {
             }
         }
         outputs.extend(new_outputs);
-        if self.map.load().version != cluster.version() && owned_slots.is_empty() {
-            *first_slot = FirstSlot::new(cluster, &self.map.load(), now);
-        }
-        first_slot.take_if(|it| !it.update(cluster, now));
         if self.map.load().version != cluster.version() {
             let slots = &cluster.myself().slots;
             if !slots.difference(owned_slots).is_empty() {
                 *save_serial += 1;
                 *unsynced_claim = Some(*save_serial);
-            }
-            let has_open_slots = !cluster.migrating().is_empty() || !cluster.importing().is_empty();
-            if slots != owned_slots || has_open_slots {
-                self.slot_changes.fetch_add(1, Ordering::SeqCst);
             }
             owned_slots.clone_from(slots);
             if matches!(SAVE_MODE.get(), SaveMode::Immediate) {
@@ -339,20 +325,9 @@ impl ClusterHandle {
         save
     }
 
-    /// Returns a number that stays the same while this node neither gains, loses nor moves a slot.
-    pub fn slot_changes(&self) -> u64 {
-        self.slot_changes.load(Ordering::SeqCst)
-    }
-
     /// Returns `true` for a known node, unless its messages show that it is another kind of server.
     pub fn is_tsubame(&self, id: &NodeId) -> bool {
         self.read(|cluster| cluster.find(id).is_some_and(|key| !cluster.node(key).is_foreign))
-    }
-
-    /// Returns `true` if this node has received its first slot so recently that other nodes may not
-    /// know it. The source has stayed connected since then, and no node has lost its last slot.
-    pub fn is_new_owner(&self) -> bool {
-        self.shared.lock().first_slot.is_some()
     }
 
     /// Writes and fsyncs `nodes.conf` if this node has gained slots. This must precede their

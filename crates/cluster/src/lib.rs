@@ -16,7 +16,6 @@
 
 pub mod bus;
 pub mod describe;
-mod first_slot;
 pub mod handle;
 pub mod import_limit;
 pub mod message;

@@ -270,11 +270,6 @@ impl SlotMap {
         self.importing.keys().copied().filter(|_| self.ok && self.is_primary()).collect()
     }
 
-    /// Returns the node from which this one is importing a slot key by key.
-    pub fn import_source(&self, slot: u16) -> Option<&NodeId> {
-        self.nodes.get(usize::from(*self.importing.get(&slot)?)).map(|node| &node.id)
-    }
-
     /// Returns the nodes that own slots.
     pub fn owner_ids(&self) -> HashSet<NodeId> {
         let runs = self.owners.chunk_by(u16::eq);

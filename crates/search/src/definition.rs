@@ -133,8 +133,8 @@ impl Definition {
         Some([options, &[b"TEMPORARY", b"-1"], schema].concat())
     }
 
-    /// Checks the vector fields from position `first` on. This is separate from parsing, because the
-    /// files of earlier versions can have other values.
+    /// Checks the vector fields from position `first` on. This is separate from parsing, because a
+    /// Redis primary can send other values.
     ///
     /// # Errors
     ///

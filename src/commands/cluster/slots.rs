@@ -276,11 +276,6 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         delete_stale_keys(server, ks, slot);
         let map = cluster.map();
         if result.is_ok() && (map.is_open(slot) || map.is_owned_by_my_shard(slot)) {
-            if let Some(source) = before.import_source(slot).or(before.owner(slot))
-                && map.is_owned_by_my_shard(slot)
-            {
-                search::check_slot_source(server, ks, source);
-            }
             ks.propagate_empty_slot(slot);
             if is_top_level {
                 ks.effects.log.end_transaction();

@@ -174,17 +174,6 @@ enum Origin {
     Timer,
 }
 
-/// Why the documents of an index are deleted.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Deletion {
-    /// By the option `DD`.
-    Requested,
-    /// A `TEMPORARY` index is dropped.
-    Implied,
-    /// A `TEMPORARY` index has expired.
-    Idle,
-}
-
 /// The state of one change. The caller holds the global barrier.
 pub(super) struct Edit<'a, 'k> {
     server: &'a Arc<Server>,
@@ -234,10 +223,12 @@ pub(super) fn change(
     })
 }
 
-/// Deletes a `TEMPORARY` index with its documents, unless some primary has used it recently. Blocks.
+/// Deletes a `TEMPORARY` index with its documents, unless it has just been used. Blocks.
 pub(super) fn expire(server: &Arc<Server>, index: &Index) -> CommandResult {
     let args = OwnedArgs::from_slices([DROPINDEX.name.as_bytes(), &index.name]);
-    change_everywhere(server, (Origin::Timer, SEARCH_DB, args), drop_index).map(drop)
+    sync::on_primary(server, move |server, ks| {
+        apply(server, ks, (&Origin::Timer, &args.view(), None), drop_index).map(drop)
+    })
 }
 
 fn change_everywhere(
@@ -249,22 +240,21 @@ fn change_everywhere(
     sync::sync(server)?;
     let view = args.view();
     let name = server.commands.resolve(&view).map(|command| command.spec.name);
-    let is_drop = matches!(origin, Origin::Timer)
-        || name.is_some_and(|it| [DROPINDEX.name, DROPINDEXIFX.name].contains(&it));
+    let is_drop = name.is_some_and(|it| [DROPINDEX.name, DROPINDEXIFX.name].contains(&it));
     let dropped = server.search.catalog().get(view.at(1)).filter(|_| is_drop).cloned();
-    if let Some(index) = dropped.filter(|_| server.is_cluster)
-        && let Some(deletion) = parse_deletion(&origin, &view, &index)?
+    if let Some(index) = dropped
+        && parse_deletion(&view)? == Some(true)
     {
         origin.check(server, &view, &index, true)?;
-        sync::purge_everywhere(server, &index, deletion)?;
+        sync::purge_everywhere(server, &index)?;
     }
     let request = Arc::new((origin, args));
     // A change is repeated if it has lost to a simultaneous one.
     for round in 0..sync::ROUNDS_MAX {
-        let (request, announced) = (request.clone(), server.is_cluster.then(rand::random));
-        announced.map_or(Ok(()), |id| sync::announce(server, id))?;
+        let (request, id) = (request.clone(), rand::random());
+        sync::announce(server, id)?;
         let result = sync::on_primary(server, move |server, ks| {
-            apply(server, &mut ks.with_db(db), (&request.0, &request.1.view(), announced), edit)
+            apply(server, &mut ks.with_db(db), (&request.0, &request.1.view(), Some(id)), edit)
         });
         let (count, changes) = match result {
             // Only the removal of an alias may have lost.
@@ -318,6 +308,11 @@ fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     edit.check(args, &index, index.definition().idle_max.is_some())?;
     if !edit.origin.is_replay() {
         index.definition().check_graph_options(0)?;
+        if edit.server.is_cluster && index.definition().idle_max.is_some() {
+            return Err(CommandError::err(
+                "TEMPORARY is not supported in cluster mode. Let the keys expire instead, with EXPIRE",
+            ));
+        }
     }
     edit.skips_scan = index.definition().skips_scan;
     start_index(edit.server, edit.ks, &index, edit.skips_scan);
@@ -332,7 +327,7 @@ pub(super) fn start_index(server: &Server, ks: &mut Keyspace<'_>, index: &Index,
     }
     index.start();
     if skips_scan {
-        index.exclude_existing_keys(ks, slot_changes(server));
+        index.exclude_existing_keys(ks);
     } else if ks.db_len(SEARCH_DB) == 0 {
         index.skip_scan();
     } else {
@@ -361,67 +356,53 @@ fn alter(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(edit.catalog.alter(args.at(1), words.0, edit.skips_scan)?)
 }
 
-/// Parses the option of `FT.DROPINDEX`. Returns `None` if the documents stay.
-fn parse_deletion(
-    origin: &Origin,
-    args: &Args<'_>,
-    index: &Index,
-) -> Result<Option<Deletion>, CommandError> {
-    let cause = if matches!(origin, Origin::Timer) { Deletion::Idle } else { Deletion::Implied };
-    let default = index.definition().idle_max.map(|_| cause);
+/// Parses the option of `FT.DROPINDEX`. Returns whether the documents are deleted, if it says so.
+fn parse_deletion(args: &Args<'_>) -> Result<Option<bool>, CommandError> {
     match args.len() {
-        2 => Ok(default),
-        3 if args.is(2, "dd") => Ok(Some(Deletion::Requested)),
-        3 if args.is(2, KEEP_DOCUMENTS) => Ok(None),
+        2 => Ok(None),
+        3 if args.is(2, "dd") => Ok(Some(true)),
+        3 if args.is(2, KEEP_DOCUMENTS) => Ok(Some(false)),
         // Old versions of redis-py send an empty argument.
-        3 if args.at(2).is_empty() => Ok(default),
+        3 if args.at(2).is_empty() => Ok(None),
         _ => Err(CommandError::Syntax),
     }
 }
 
 fn drop_index(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     let index = edit.catalog.get(args.at(1)).ok_or_else(|| error(UNKNOWN_INDEX))?.clone();
-    let deletion = parse_deletion(edit.origin, args, &index)?;
-    edit.check(args, &index, deletion.is_some())?;
-    // The name may now be that of another index.
-    if matches!(edit.origin, Origin::Timer) && deletion.is_none() {
-        return Err(error(UNKNOWN_INDEX));
+    let (option, is_cluster) = (parse_deletion(args)?, edit.server.is_cluster);
+    // A cluster can have a `TEMPORARY` index from the files of a standalone server. It is permanent.
+    let deletes = option.unwrap_or(index.definition().idle_max.is_some() && !is_cluster);
+    edit.check(args, &index, deletes)?;
+    if matches!(edit.origin, Origin::Timer) && !index.has_expired() {
+        return Err(error("TRYAGAIN The index is in use"));
     }
     // In a cluster, the shards have done this already.
     let is_replay = edit.origin.is_replay();
-    if let Some(deletion) = deletion.filter(|_| !edit.server.is_cluster || is_replay) {
-        if deletion == Deletion::Idle {
-            check_expired(&index)?;
+    if deletes && (!is_cluster || is_replay) {
+        if option.is_none() && index.may_have_older_keys() {
+            tracing::info!(
+                "Keeping the documents of the TEMPORARY index {}: it may have keys that \
+                 SKIPINITIALSCAN has excluded",
+                index.name.escape_ascii()
+            );
+        } else {
+            delete_documents(edit.server, edit.ks, (&index, is_replay), &|_| true)?;
         }
-        delete_documents(edit.server, edit.ks, (&index, is_replay), deletion, &|_| true)?;
         edit.ks.propagate_as(|it| it.arg("FT.DROPINDEX").arg(&index.name).arg(KEEP_DOCUMENTS));
     }
     edit.catalog.remove(&index);
     Ok(())
 }
 
-pub(super) fn check_expired(index: &Index) -> CommandResult {
-    index.has_expired().then_some(()).ok_or_else(|| error("TRYAGAIN The index is in use"))
-}
-
 /// Deletes the keys of some slots that are in the index. They are propagated by name, because the
-/// index of a replica may not be complete. Only `DD` deletes a key that `SKIPINITIALSCAN` may have
-/// excluded.
+/// index of a replica may not be complete.
 pub(super) fn delete_documents(
     server: &Server,
     ks: &mut Keyspace<'_>,
     (index, is_replay): (&Index, bool),
-    deletion: Deletion,
     is_wanted: &dyn Fn(u16) -> bool,
 ) -> CommandResult {
-    if deletion != Deletion::Requested && index.may_have_older_keys(slot_changes(server)) {
-        tracing::info!(
-            "Keeping the documents of the TEMPORARY index {}: it may have keys that SKIPINITIALSCAN \
-             has excluded",
-            index.name.escape_ascii()
-        );
-        return Ok(());
-    }
     let view = server.search.private_view(index, ks, 1, is_replay)?;
     let names: Vec<Name> =
         view.ok_or_else(|| building_error(server, index))?.keys().map(Name::from).collect();
@@ -432,10 +413,6 @@ pub(super) fn delete_documents(
         }
     }
     Ok(())
-}
-
-fn slot_changes(server: &Server) -> u64 {
-    server.sharding().map_or(0, |cluster| cluster.slot_changes())
 }
 
 fn add_alias(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {

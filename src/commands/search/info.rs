@@ -158,7 +158,8 @@ pub(super) fn info(
     options.array(definition.storage_options.len());
     definition.storage_options.iter().for_each(|option| options.simple(option));
     write_definition(map.key("index_definition"), &definition);
-    definition.idle_max.iter().for_each(|max| map.integer("temporary", max.as_secs()));
+    let idle_max = definition.idle_max.filter(|_| !attempt.server.is_cluster);
+    idle_max.iter().for_each(|max| map.integer("temporary", max.as_secs()));
     let attributes = map.key("attributes");
     attributes.array(definition.fields.len());
     definition.fields.iter().for_each(|field| write_field(attributes, field));

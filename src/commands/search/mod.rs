@@ -23,7 +23,7 @@ use tsubame_base::protocol::Args;
 use tsubame_search::Name;
 
 pub use self::suggestions::TYPE as SUGGESTIONS_TYPE;
-pub use self::sync::{check_slot_source, cron};
+pub use self::sync::cron;
 use super::value_types::Module;
 use super::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group};
 use crate::server::Server;

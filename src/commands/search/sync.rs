@@ -10,23 +10,22 @@ use std::time::{Duration, Instant};
 use tsubame_base::protocol::{Args, OwnedArgs};
 use tsubame_base::sys::unix_ms;
 use tsubame_cluster::{NodeId, SLOTS, SlotSet};
-use tsubame_consensus::Admission;
 use tsubame_search::Name;
 use tsubame_storage::keyspace::{Keyspace, SEARCH_DB};
 use tsubame_storage::oplog::ChangeScope;
 
 use super::attempt::building_error;
-use super::define::{Deletion, WRITE, check_expired, delete_documents, expire, start_index};
+use super::define::{WRITE, delete_documents, expire, start_index};
 use super::shards::disjoint_union;
 use super::{INDEX, READ, check_access, error};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
 use crate::dispatch::{
-    Executor, Pool, Restrictions, apply_index_reset, flushed_slots, forget_indexes,
-    replace_indexes, spawn_on_pool, under_barrier,
+    BackgroundWriter, Executor, Pool, Restrictions, apply_index_reset, flushed_slots,
+    forget_indexes, replace_indexes, spawn_on_pool, under_barrier,
 };
 use crate::migration::query_other_primaries;
+use crate::server::Server;
 use crate::server::search::{Catalog, CatalogError, Entries, Index, MERGE_COMMAND};
-use crate::server::{RejectReason, Server};
 
 /// Further rounds are needed only while other nodes change their catalogs.
 pub(super) const ROUNDS_MAX: usize = 8;
@@ -88,7 +87,7 @@ static PURGE: CommandSpec = CommandSpec {
     summary: "Internal command that deletes the documents of a search index on one node.",
     complexity: "O(N) where N is the number of documents.",
     flags: WRITE.flags.union(INTERNAL),
-    arity: Arity::AtLeast(4),
+    arity: Arity::Exactly(4),
     args: &[
         INDEX,
         Arg::string("digest"),
@@ -96,11 +95,6 @@ static PURGE: CommandSpec = CommandSpec {
             "mode",
             &[Arg::pure_token("check", "CHECK"), Arg::pure_token("delete", "DELETE")],
         ),
-        Arg::one_of(
-            "cause",
-            &[Arg::pure_token("implied", "IMPLIED"), Arg::pure_token("idle", "IDLE")],
-        )
-        .optional(),
     ],
     run: Run::Exclusive(purge),
     ..MERGE
@@ -108,51 +102,28 @@ static PURGE: CommandSpec = CommandSpec {
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&CATALOG, &MERGE, &PURGE];
 
-/// Starts [`sync`] if the slot map has changed since the last one, and deletes the `TEMPORARY`
-/// indexes that have expired. Called about once per second, `elapsed_ms` after the last call.
+/// In a cluster, starts [`sync`] if the slot map has changed since the last one. Otherwise deletes the
+/// `TEMPORARY` indexes that have expired. Called about once per second, `elapsed_ms` after the last call.
 pub fn cron(executor: &Executor, elapsed_ms: u64) {
-    let server = &executor.server;
-    let (catalog, map) = (server.search.catalog(), server.sharding().map(|it| it.map()));
-    if !catalog.has_entries() {
-        return;
-    } else if server.replication.is_replica() {
+    let (server, catalog) = (&executor.server, executor.server.search.catalog());
+    if server.replication.is_replica() {
         // The queries go to the primary.
-        return catalog.indexes().for_each(|index| index.touch());
-    }
-    let synced = server.search.synced_map_version.load(Ordering::Relaxed);
-    if map.as_ref().is_some_and(|map| map.version != synced) {
-        return start(server);
-    }
-    // An index is idle only while clients could use it.
-    let harmless = Restrictions::SNAPSHOT | Restrictions::GENERAL_PATH;
-    if !harmless.contains(Restrictions::of(executor))
-        || server.data_admission() != Admission::Run
-        || map.is_some_and(|map| !map.is_ok())
-    {
-        return;
-    }
-    catalog.indexes().for_each(|index| index.age(elapsed_ms.min(CRON_INTERVAL_MAX_MS)));
-    let expired = Vec::from_iter(catalog.indexes().filter(|it| it.has_expired()).cloned());
-    // One node decides, so that no other one deletes the documents of a later index of this name.
-    if !expired.is_empty() && server.served_slots().is_none_or(|slots| slots.contains(0)) {
-        in_background(server, move |server| {
-            let results = expired.iter().map(|it| expire(server, it).inspect_err(|_| it.touch()));
-            results.fold(Ok(()), Result::and)
-        });
-    }
-}
-
-/// Called under the barrier after `CLUSTER SETSLOT` has moved a slot from `source` to this node. Drops
-/// the `TEMPORARY` indexes if that node has never confirmed them, and now has no slots.
-pub fn check_slot_source(server: &Arc<Server>, ks: &mut Keyspace<'_>, source: &NodeId) {
-    let search = &server.search;
-    if search.catalog().has_entries()
-        && !search.synced_owners.lock().contains(source)
-        && server.sharding().is_some_and(|it| !it.map().owner_ids().contains(source))
-        && let Some(entries) = search.catalog().resolve_conflicts_for(&Entries::default())
-    {
-        // A deletion cannot fail.
-        _ = apply_entries(server, ks, entries, false);
+        catalog.indexes().for_each(|index| index.touch());
+    } else if let Some(cluster) = server.sharding() {
+        let synced = server.search.synced_map_version.load(Ordering::Relaxed);
+        if catalog.has_entries() && cluster.map().version != synced {
+            start(server);
+        }
+    } else if executor.may_write(BackgroundWriter::IndexTimer) {
+        catalog.indexes().for_each(|index| index.age(elapsed_ms.min(CRON_INTERVAL_MAX_MS)));
+        let expired = Vec::from_iter(catalog.indexes().filter(|it| it.has_expired()).cloned());
+        if !expired.is_empty() {
+            in_background(server, move |server| {
+                let results =
+                    expired.iter().map(|it| expire(server, it).inspect_err(|_| it.touch()));
+                results.fold(Ok(()), Result::and)
+            });
+        }
     }
 }
 
@@ -196,14 +167,9 @@ pub(super) fn sync_while(
     }
     search.synced_map_version.store(0, Ordering::Relaxed);
     for _ in 0..ROUNDS_MAX {
-        let digest = search.catalog().digest();
         let mut answers = other_catalogs(server, None, is_wanted)?;
         if answers.is_empty() {
             search.unsynced_flush.lock().take();
-            let mut synced_owners = search.synced_owners.lock();
-            if search.catalog().digest() == digest {
-                *synced_owners = map.owner_ids();
-            }
             search.synced_map_version.store(map.version, Ordering::Relaxed);
             return Ok(());
         }
@@ -285,22 +251,11 @@ pub(super) fn announce(server: &Arc<Server>, id: u64) -> CommandResult {
     other_catalogs(server, Some(id), &mut || !server.is_stopping()).map(drop)
 }
 
-/// Deletes the documents of an index on all primaries, for [`Deletion::Idle`] only if it has expired
-/// on all of them. One that is written during the deletion then keeps its documents. Blocks.
-pub(super) fn purge_everywhere(
-    server: &Arc<Server>,
-    index: &Index,
-    deletion: Deletion,
-) -> CommandResult {
+/// Deletes the documents of an index on all primaries. Blocks.
+pub(super) fn purge_everywhere(server: &Arc<Server>, index: &Index) -> CommandResult {
     let purge = |mode: &'static str| {
         let digest = index.digest().to_string();
-        let mut words =
-            vec![PURGE.name.as_bytes(), &index.name, digest.as_bytes(), mode.as_bytes()];
-        match deletion {
-            Deletion::Requested => {}
-            Deletion::Implied => words.push(b"IMPLIED"),
-            Deletion::Idle => words.push(b"IDLE"),
-        }
+        let words = [PURGE.name.as_bytes(), &index.name, digest.as_bytes(), mode.as_bytes()];
         let answers = ask(server, &words, &mut || !server.is_stopping())?;
         let args = OwnedArgs::from_slices(words);
         let own = on_primary(server, move |server, ks| purge_own(server, ks, &args.view()))?;
@@ -337,17 +292,15 @@ pub(super) fn on_primary<R: Send + 'static>(
     f: impl Fn(&Arc<Server>, &mut Keyspace<'_>) -> Result<R, CommandError> + Send + Sync + 'static,
 ) -> Result<R, CommandError> {
     let (f, started) = (Arc::new(f), Instant::now());
-    // With strong consistency, a write that cannot commit would delay the reads.
-    let may_write = |server: &Server| !server.replication.is_replica() && !server.lacks_replicas();
-    while started.elapsed() < PAUSE_WAIT && may_write(server) {
+    let (writer, lasting) =
+        (BackgroundWriter::SearchCatalog, Restrictions::REPLICA | Restrictions::FEW_REPLICAS);
+    while started.elapsed() < PAUSE_WAIT && !writer.obstacles(server, unix_ms()).intersects(lasting)
+    {
         let f = f.clone();
         let ticket = under_barrier(server, move |executor| {
             let server = executor.server.clone();
-            let accepts_writes = may_write(&server)
-                && server.data_admission() == Admission::Run
-                && !server.status.is_rejecting(RejectReason::Loading)
-                && server.pause.kind(unix_ms()).is_none();
-            accepts_writes.then(|| f(&server, &mut executor.keyspace(SEARCH_DB)))
+            executor.read_clock();
+            executor.may_write(writer).then(|| f(&server, &mut executor.keyspace(SEARCH_DB)))
         });
         match ticket.wait(server) {
             Some(Some(result)) => return result,
@@ -430,9 +383,6 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         4 if args.is(2, "from") => {
             check_sender(cx.server, args.at(3))?;
             receive(cx.server, &mut cx.ks, entries)?;
-            if cx.server.search.catalog().entries().encode() == args.at(1) {
-                cx.server.search.synced_owners.lock().extend(NodeId::parse(args.at(3)));
-            }
         }
         2 => apply_entries(cx.server, &mut cx.ks, entries, false)?,
         3 if args.is(2, "skipinitialscan") => apply_entries(cx.server, &mut cx.ks, entries, true)?,
@@ -442,7 +392,7 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `FT._PURGE index digest CHECK | DELETE [IMPLIED | IDLE]`
+/// `FT._PURGE index digest CHECK | DELETE`
 fn purge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     check_all_keys(cx, args, true)?;
     let slots = purge_own(cx.server, &mut cx.ks, args)?;
@@ -457,21 +407,16 @@ fn receive(server: &Arc<Server>, ks: &mut Keyspace<'_>, mut entries: Entries) ->
     let ids = server.search.announced.lock().clone();
     let is_announced = |id: u64| ids.contains(&id) || ids.contains(&!id);
     let own = server.search.catalog().entries();
-    // A new owner has missed announcements. The source of its first slot checks the entries for it.
-    if server.sharding().is_some_and(|it| it.map().owns_slots() && !it.is_new_owner())
+    if server.sharding().is_some_and(|it| it.map().owns_slots())
         && entries.resolve_conflicts(&own, &is_announced)
     {
         server.search.synced_map_version.store(0, Ordering::Relaxed);
     }
-    let is_unchecked = entries.has_unexpected_timer(&own, &is_announced);
     let announced = entries.extract(&ids);
     if !announced.is_empty() {
         apply_entries(server, ks, announced, true)?;
     }
     apply_entries(server, ks, entries, false)?;
-    if is_unchecked {
-        server.search.synced_owners.lock().clear();
-    }
     let Some(((flushed, time_ms), owned)) = flush.zip(flushed_slots(server)) else { return Ok(()) };
     // Flushed slots that this node no longer owns may have belonged to another cluster.
     let slots = flushed.iter().filter(|slot| owned.contains(*slot)).collect();
@@ -515,19 +460,13 @@ fn purge_own(
     let is_meant = |index: &Arc<Index>| index.digest().to_string().as_bytes() == args.at(2);
     let index = server.search.catalog().get(args.at(1)).cloned().filter(is_meant);
     let index = index.ok_or(CatalogError::NoIndex)?;
-    let deletion = match args.len() {
-        4 => Deletion::Requested,
-        _ if args.is(4, "implied") => Deletion::Implied,
-        _ => check_expired(&index).map(|()| Deletion::Idle)?,
-    };
     if !args.is(3, "delete") {
         let is_built = index.complete_fields() > 0;
         return is_built.then_some(slots).ok_or_else(|| building_error(server, &index));
     }
     // A transaction in the log must stay within one slot.
     ks.effects.log.skip_multi = true;
-    let result =
-        delete_documents(server, ks, (&index, false), deletion, &|slot| slots.contains(slot));
+    let result = delete_documents(server, ks, (&index, false), &|slot| slots.contains(slot));
     ks.effects.log.skip_multi = false;
     result.map(|()| slots)
 }

@@ -1,6 +1,7 @@
 //! Admission: the checks that a client's command must pass before it is run or queued.
 
 pub(super) mod access;
+pub(super) mod background;
 pub(super) mod redirect;
 
 use bitflags::bitflags;
@@ -42,6 +43,15 @@ bitflags! {
         const GENERAL_PATH = 1 << 8;
         /// The queue of a search index is full.
         const INDEXING = 1 << 9;
+
+        // Only background writers ask for the following. Commands have their own checks.
+        const LOADING = 1 << 10;
+        const IMPORT_MODE = 1 << 11;
+        const NO_LEASE = 1 << 12;
+        /// With strong consistency, a write could not commit, and would delay reads.
+        const FEW_COPIES = 1 << 13;
+        /// A write would hide from the replicas that this primary has lost data in a restart.
+        const RECOVERY = 1 << 14;
     }
 }
 
@@ -49,18 +59,24 @@ impl Restrictions {
     /// Returns the conditions that hold now.
     #[inline]
     pub fn of(Executor { server, eviction, now_ms, .. }: &Executor) -> Self {
+        let memory = if eviction.limits_writes() { Self::MEMORY } else { Self::empty() };
+        memory | Self::of_server(server, *now_ms)
+    }
+
+    /// Like [`Restrictions::of`], without `MEMORY`, which each worker decides for itself.
+    #[inline(always)]
+    fn of_server(server: &Server, now_ms: u64) -> Self {
         let when = |is_set, flag| if is_set { flag } else { Self::empty() };
         let is_replica = server.replication.is_replica();
         let is_special = !server.messaging.monitors.is_empty() || server.config.import_mode.get();
-        when(eviction.limits_writes(), Self::MEMORY)
-            | when(server.has_snapshot_backpressure(), Self::SNAPSHOT)
+        when(server.has_snapshot_backpressure(), Self::SNAPSHOT)
             | when(server.search.has_backpressure(), Self::INDEXING)
             | when(is_replica, Self::REPLICA)
             | when(is_replica && !server.replication.is_link_up(), Self::PRIMARY_DOWN)
             | when(server.lacks_replicas(), Self::FEW_REPLICAS)
             | when(server.status.has_reject_reasons(), Self::PERSISTENCE)
             | when(server.scripting.running.is_busy(), Self::BUSY_SCRIPT)
-            | when(server.pause.until(*now_ms).is_some(), Self::PAUSE)
+            | when(server.pause.until(now_ms).is_some(), Self::PAUSE)
             | when(is_special, Self::GENERAL_PATH)
     }
 

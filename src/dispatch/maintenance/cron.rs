@@ -11,6 +11,7 @@ use tsubame_config::Config;
 use tsubame_storage::keyspace::{Key, VolatileCounts};
 use tsubame_storage::stats::WorkerStats;
 
+use crate::dispatch::BackgroundWriter;
 use crate::dispatch::executor::Executor;
 use crate::dispatch::task::{TASK_SLICE_US, Task, TaskProgress, on_worker};
 use crate::server::command::Stop;
@@ -64,9 +65,7 @@ impl Executor {
         let server = self.server.clone();
         server.engine.store.trim_recent_expiries();
         let is_disabled = !server.debug.active_expire.load(Ordering::Relaxed)
-            || server.keeps_expired(self.now_ms)
-            // A deletion that cannot commit would delay the replies that wait for all writes.
-            || server.strong().is_some_and(|consensus| consensus.lacks_copies());
+            || !self.may_write(BackgroundWriter::Expiry);
         if is_disabled || !self.enter_batch() {
             return;
         }

@@ -22,6 +22,7 @@ use tsubame_storage::keyspace::{
 
 use super::compaction::MemoryLimit;
 use super::pressure::{MemoryPressure, Relief, Shortfall};
+use crate::dispatch::BackgroundWriter;
 use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
 use crate::server::RejectReason;
@@ -311,7 +312,7 @@ impl Executor {
     pub(in crate::dispatch) fn compact_and_evict(&mut self, max: u64) {
         if self.ignores_maxmemory() {
             return self.eviction.reset();
-        } else if self.is_eviction_paused() {
+        } else if !self.may_write(BackgroundWriter::Eviction) {
             if !self.eviction.pressure.refuses_writes() {
                 self.eviction.reset();
             }
@@ -376,15 +377,8 @@ impl Executor {
         // The primary decides which keys are evicted.
         server.replication.is_replica()
             && (server.config.replica_ignore_maxmemory.get() || server.strong().is_some())
-            // Writes are refused, and a deletion that cannot commit would delay reads.
+            // Writes are refused anyway, and their error must name that cause.
             || server.strong().is_some_and(|consensus| consensus.lacks_copies())
-    }
-
-    /// Returns `true` during a pause, and while loading: later commands in the file may change any
-    /// key.
-    pub(in crate::dispatch) fn is_eviction_paused(&self) -> bool {
-        self.server.pause.until(self.now_ms).is_some()
-            || self.server.status.is_rejecting(RejectReason::Loading)
     }
 
     /// Returns the eviction policy, or `None` if keys may not be evicted now.

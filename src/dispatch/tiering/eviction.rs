@@ -7,6 +7,7 @@ use tsubame_types::node_tiering::TieredNodes;
 use tsubame_types::snapshot::IncrementalSnapshot;
 
 use super::demotion::DemotionOutlook;
+use crate::dispatch::BackgroundWriter;
 use crate::dispatch::executor::Executor;
 use crate::dispatch::maintenance::memory::{SLACK_DIVISOR, Sampler, budget_us};
 use crate::dispatch::maintenance::pressure::{MemoryPressure, Relief, Shortfall};
@@ -109,7 +110,7 @@ impl Executor {
         let (store, frees) = (&server.engine.store, &server.memory.accounting.frees);
         let free_sequence = frees.sequence();
         let is_forbidden = self.ignores_maxmemory()
-            || self.is_eviction_paused()
+            || !self.may_write(BackgroundWriter::Eviction)
             // The measurement may include records that are about to be released.
             || frees.any_since(free_sequence)
             || store.pending_deletion.has_any()

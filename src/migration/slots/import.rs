@@ -599,7 +599,7 @@ impl Import {
         Ok(None)
     }
 
-    /// Keeps search definitions of another cluster from harming the imported keys. The source has paused
+    /// Keeps search definitions of another cluster from replacing those of the source. The source has paused
     /// writes, so it has sent every definition of its own cluster that was acknowledged.
     async fn resolve_definitions(&mut self) -> Result<(), ImportError> {
         let entries = self.server.search.catalog().resolve_conflicts_for(&self.source_definitions);

@@ -9,6 +9,7 @@ use tsubame_base::sys::unix_ms;
 use tsubame_consensus::{Admission, Blob, Entries};
 use tsubame_scripting::functions::{Library, LibraryError, Registry};
 
+use crate::dispatch::BackgroundWriter;
 use crate::dispatch::Executor;
 use crate::server::{RejectReason, Server};
 
@@ -32,15 +33,7 @@ pub fn decode(server: &Server, entries: &Entries) -> Result<Registry, LibraryErr
 
 /// Returns `true` if the server may append to its log now.
 pub(super) fn is_writable(server: &Server) -> bool {
-    // A write would hide from its replicas that a restarted primary has lost data.
-    let is_recovering = server.cluster.iter().any(|cluster| cluster.read(|it| it.is_recovering()));
-    !is_recovering
-        && server.replication.is_enabled()
-        && !server.replication.is_replica()
-        && !server.status.is_rejecting(RejectReason::Loading)
-        && server.pause.until(unix_ms()).is_none()
-        && server.data_admission() == Admission::Run
-        && !server.strong().is_some_and(|consensus| consensus.lacks_copies())
+    BackgroundWriter::SharedFunctions.obstacles(server, unix_ms()).is_empty()
 }
 
 /// `None` if a library does not load on this node, which then keeps its own libraries.

@@ -1,10 +1,8 @@
-//! Protects the keys and definitions of a node from entries that were made in another cluster.
+//! Protects the definitions of a node from entries that were made in another cluster.
 //!
 //! A cluster has no identity, and `CLUSTER MEET` or a reset node can join two of them. But every change
 //! is first announced to all owners of slots. An entry that arrives without its announcement may
 //! therefore be foreign. It is replaced by a greater one if it could do harm.
-
-use tsubame_search::Definition;
 
 use super::catalog::{Catalog, with_words};
 use super::entries::{Entries, Entry, UNVERSIONED, Version, extended, lineage};
@@ -13,9 +11,8 @@ use super::entries::{Entries, Entry, UNVERSIONED, Version, extended, lineage};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     /// An index or a dictionary.
-    Permanent,
+    Contents,
     Alias,
-    Temporary,
     Deleted,
 }
 
@@ -25,48 +22,26 @@ impl Entries {
     pub fn resolve_conflicts(&mut self, own: &Self, is_announced: &dyn Fn(u64) -> bool) -> bool {
         let mut has_conflicts = false;
         for (key, entry) in &mut self.by_key {
-            let own = own.by_key.get(key);
-            if own.is_some_and(|own| own >= entry) {
-                continue;
-            }
-            let name = key.get(1..).unwrap_or_default().escape_ascii();
             let (time, id) = version(entry);
-            let time = time.saturating_add(1);
-            if let Some(own) = own.filter(|own| !is_announced(id) && takes_precedence(own, entry)) {
-                tracing::warn!(
-                    "Keeping the search definition {name}: a node has changed an unrelated one of \
-                     that name, probably in another cluster"
-                );
-                *entry = (extended(lineage(&own.0), (time, version(own).1)), own.1.clone());
-            } else if kind(entry) == Kind::Temporary && !is_expected(entry, own, is_announced) {
-                tracing::warn!(
-                    "Dropping the TEMPORARY index {name} and keeping its documents: a primary has no \
-                     record of its creation"
-                );
-                // Without the replaced version, a running FT.CREATE is repeated.
-                *entry = (extended(&lineage(&entry.0)[1..], (time, id)), Vec::new());
-            } else {
-                continue;
-            }
+            let stays =
+                |own: &&Entry| **own < *entry && !is_announced(id) && takes_precedence(own, entry);
+            let Some(own) = own.by_key.get(key).filter(stays) else { continue };
+            tracing::warn!(
+                "Keeping the search definition {}: a node has changed an unrelated one of that name, \
+                 probably in another cluster",
+                key.get(1..).unwrap_or_default().escape_ascii()
+            );
+            let version = (time.saturating_add(1), version(own).1);
+            *entry = (extended(lineage(&own.0), version), own.1.clone());
             has_conflicts = true;
         }
         has_conflicts
-    }
-
-    /// Returns `true` if [`Entries::resolve_conflicts`] would reject a `TEMPORARY` index.
-    pub fn has_unexpected_timer(&self, own: &Self, is_announced: &dyn Fn(u64) -> bool) -> bool {
-        self.by_key.iter().any(|(key, entry)| {
-            let own = own.by_key.get(key);
-            own < Some(entry)
-                && kind(entry) == Kind::Temporary
-                && !is_expected(entry, own, is_announced)
-        })
     }
 }
 
 impl Catalog {
     /// Returns the entries that this node must apply before it takes slots from a node with the entries
-    /// `source`, if there are any. A source that loses its last slot cannot protect its keys itself.
+    /// `source`, if there are any. A source that loses its last slot cannot protect them itself.
     pub fn resolve_conflicts_for(&self, source: &Entries) -> Option<Entries> {
         let mut entries = self.entries();
         entries.resolve_conflicts(source, &|_| false).then_some(entries)
@@ -79,25 +54,14 @@ fn takes_precedence(own: &Entry, other: &Entry) -> bool {
     let (ours, theirs) = (lineage(&own.0), lineage(&other.0));
     let is_related = ours.iter().any(|(_, id)| theirs.iter().any(|it| it.1 == *id));
     !is_related
-        && kind(own) < Kind::Temporary
+        && kind(own) < Kind::Deleted
         && (kind(own), ours.last()) < (kind(other), theirs.last())
-}
-
-/// Returns `true` if this node has the index already, or if its creation was announced.
-fn is_expected(entry: &Entry, own: Option<&Entry>, is_announced: &dyn Fn(u64) -> bool) -> bool {
-    // Each change of an index adds one statement.
-    let creation = entry.0.get(entry.1.len() - 1);
-    own.is_some_and(|own| own.1.first() == entry.1.first())
-        || creation.is_some_and(|(_, id)| is_announced(*id))
 }
 
 fn kind((_, statements): &Entry) -> Kind {
     let kind = |words: &[&[u8]]| match words {
-        [b"FT.CREATE", _, words @ ..] if Definition::without_timer(words).is_some() => {
-            Ok(Kind::Temporary)
-        }
         [b"FT.ALIASADD", ..] => Ok(Kind::Alias),
-        _ => Ok(Kind::Permanent),
+        _ => Ok(Kind::Contents),
     };
     statements.first().and_then(|it| with_words(it.to_vec(), kind).ok()).unwrap_or(Kind::Deleted)
 }
@@ -114,17 +78,14 @@ mod tests {
     use super::*;
 
     fn kinds() -> impl Strategy<Value = Kind> {
-        proptest::sample::select(
-            &[Kind::Permanent, Kind::Alias, Kind::Temporary, Kind::Deleted][..],
-        )
+        proptest::sample::select(&[Kind::Contents, Kind::Alias, Kind::Deleted][..])
     }
 
     /// Replaces the definition of `i`. `number` is the time and the ID of the change.
     fn change(catalog: &mut Catalog, kind: Kind, number: u64) -> Entries {
         let before = catalog.entries();
         (catalog.indexes, catalog.aliases) = Default::default();
-        let option = if kind == Kind::Temporary { "TEMPORARY 9" } else { "" };
-        let line = format!("{option} SCHEMA f{number} TAG");
+        let line = format!("SCHEMA f{number} TAG");
         if kind == Kind::Alias {
             catalog.aliases.insert(b"i"[..].into(), line.as_bytes().into());
         } else if kind != Kind::Deleted {
@@ -134,25 +95,13 @@ mod tests {
         catalog.record_changes(&before, number, number)
     }
 
-    fn receive(catalog: &mut Catalog, mut entries: Entries, announced: &[u64]) {
-        entries.resolve_conflicts(&catalog.entries(), &|id| announced.contains(&id));
+    fn receive(catalog: &mut Catalog, mut entries: Entries) {
+        entries.resolve_conflicts(&catalog.entries(), &|_| false);
         catalog.merge(entries, false).expect("the entries are valid");
     }
 
-    fn digest(catalog: &Catalog, is_temporary: bool) -> Option<u64> {
-        let index = catalog.get(b"i")?;
-        (index.definition().idle_max.is_some() == is_temporary).then(|| index.digest())
-    }
-
-    #[test]
-    fn creation_that_a_node_has_rejected_counts_as_lost() {
-        for (announced, is_accepted) in [(1, true), (2, false)] {
-            let (mut creator, mut other) = Default::default();
-            let changes = change(&mut creator, Kind::Temporary, 1);
-            receive(&mut other, creator.entries(), &[announced]);
-            receive(&mut creator, other.entries(), &[]);
-            assert_eq!([creator.includes(&changes), other.get(b"i").is_some()], [is_accepted; 2]);
-        }
+    fn digest(catalog: &Catalog) -> Option<u64> {
+        catalog.get(b"i").map(|index| index.digest())
     }
 
     proptest! {
@@ -169,15 +118,46 @@ mod tests {
             let rounds = (0..4 * 36).map(|it| (it / 6 % 6, it % 6));
             for (from, to) in messages.into_iter().chain(rounds) {
                 let entries = nodes[from].entries();
-                receive(&mut nodes[to], entries, &[]);
-                let temporary = digest(&nodes[to], true);
-                prop_assert!(temporary.is_none() || temporary == digest(&clusters[to % 3], true));
+                receive(&mut nodes[to], entries);
             }
             prop_assert!(nodes.iter().all(|node| node.entries() == nodes[0].entries()));
             let first_version = |it: &&Catalog| it.versions.values().flatten().min().copied();
-            let permanent = clusters.iter().filter(|it| digest(it, false).is_some());
-            let oldest = permanent.min_by_key(first_version).and_then(|it| digest(it, false));
-            prop_assert_eq!(digest(&nodes[0], false), oldest);
+            let permanent = clusters.iter().filter(|it| digest(it).is_some());
+            let oldest = permanent.min_by_key(first_version).and_then(|it| digest(it));
+            prop_assert_eq!(digest(&nodes[0]), oldest);
+        }
+
+        /// Three nodes change one name, flush their slots and exchange entries at random. Every state
+        /// that they had then reaches two observers, in different orders and with repetitions.
+        #[test]
+        fn merge_converges_in_any_order(
+            steps in vec((0..3usize, 0..6usize, kinds(), 1..20u64), 1..25),
+            order in vec(any::<prop::sample::Index>(), 0..40),
+        ) {
+            let (mut nodes, mut states) = (<[Catalog; 3]>::default(), Vec::new());
+            for (id, (node, action, kind, time)) in (0..).zip(steps) {
+                let slots = (0..tsubame_cluster::SLOTS).filter(|it| usize::from(it / 6000) == node);
+                let entries = match action {
+                    0..3 => nodes[action].entries(),
+                    3 => change(&mut nodes[node], kind, 100 * time + id),
+                    _ => nodes[node].flush_entries(&slots.collect()),
+                };
+                nodes[node].merge(entries, false)?;
+                states.push(nodes[node].entries());
+            }
+            let [mut first, mut second] = <[Catalog; 2]>::default();
+            for state in &states {
+                first.merge(state.clone(), false)?;
+            }
+            for state in order.iter().map(|it| it.get(&states)).chain(states.iter().rev()) {
+                second.merge(state.clone(), false)?;
+            }
+            prop_assert_eq!(digest(&first), digest(&second));
+            prop_assert_eq!(&first.aliases, &second.aliases);
+            // A deletion by flushes has as much history as its node knew, until the next exchange.
+            first.merge(second.entries(), false)?;
+            second.merge(first.entries(), false)?;
+            prop_assert_eq!(first.entries(), second.entries());
         }
 
         #[test]
@@ -186,12 +166,12 @@ mod tests {
             is_versioned: bool,
         ) {
             let mut current = Catalog::default();
-            change(&mut current, Kind::Permanent, 1);
+            change(&mut current, Kind::Contents, 1);
             current.versions.retain(|_, _| is_versioned);
             let mut outdated = current.clone();
             (2..).zip(changes).for_each(|(number, kind)| _ = change(&mut current, kind, number));
-            receive(&mut outdated, current.entries(), &[]);
-            prop_assert_eq!(digest(&outdated, false), digest(&current, false));
+            receive(&mut outdated, current.entries());
+            prop_assert_eq!(digest(&outdated), digest(&current));
         }
     }
 }

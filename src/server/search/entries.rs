@@ -15,7 +15,7 @@ use tsubame_search::{Name, wire};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::{alias_statement, dictionary_statement, with_words};
-use super::flushes::{ALL_SLOTS, Flushes};
+use super::flushes::Flushes;
 use super::{Catalog, CatalogError, Index};
 
 /// The command that applies entries, on other primaries, on replicas and from an AOF.
@@ -24,9 +24,6 @@ pub const MERGE_COMMAND: &str = "FT._MERGE";
 /// The first byte of the key of an entry. Indexes and aliases share their names.
 const INDEX: u8 = b'i';
 const DICTIONARY: u8 = b'd';
-
-/// Older files have entries of this kind, which are ignored.
-const OBSOLETE: u8 = b'f';
 
 /// Only the latest deletions are remembered.
 const DELETED_MAX: usize = 10_000;
@@ -70,18 +67,12 @@ impl Entries {
         Self::without_flushes(found)
     }
 
-    /// The flushes follow the entries, unless there are none.
     pub fn encode(&self) -> Vec<u8> {
-        match self.flushes.0.is_empty() {
-            true => wire::encode(&self.by_key),
-            false => wire::encode(&(&self.by_key, &self.flushes)),
-        }
+        wire::encode(&(&self.by_key, &self.flushes))
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        let (mut by_key, flushes): (BTreeMap<Name, Entry>, _) = wire::decode(bytes)
-            .or_else(|_| wire::decode(bytes).map(|by_key| (by_key, Flushes::default())))?;
-        by_key.retain(|key, _| key.first() != Some(&OBSOLETE));
+        let (by_key, flushes) = wire::decode(bytes)?;
         Ok(Self { by_key, flushes })
     }
 
@@ -136,7 +127,6 @@ impl Catalog {
     pub fn digest(&self) -> u64 {
         // Definitions from the files of a standalone server have no versions.
         xxh3_64(&match self.defined_keys().all(|key| self.versions.contains_key(&key)) {
-            true if self.flushes.0.is_empty() => wire::encode(&self.versions),
             true => wire::encode(&(&self.versions, &self.flushes)),
             false => self.entries().encode(),
         })
@@ -215,16 +205,12 @@ impl Catalog {
         Ok(newer)
     }
 
-    /// Returns what the other nodes must learn of a flush of `slots`. Any flush ends a `TEMPORARY`
-    /// index, which would otherwise delete the keys that are written later.
+    /// Returns what the other nodes must learn of a flush of `slots`.
     pub fn flush_entries(&self, slots: &SlotSet) -> Entries {
         let ranges = slots.ranges();
         let record = |key: Name| {
-            let index = key.strip_prefix(&[INDEX]).and_then(|name| self.indexes.get(name));
-            let is_temporary = index.is_some_and(|it| it.definition().idle_max.is_some());
-            let slots = if is_temporary { vec![ALL_SLOTS] } else { ranges.clone() };
             let version = self.version(&key);
-            (key, (version, slots))
+            (key, (version, ranges.clone()))
         };
         let records = self.defined_keys().filter(|_| !ranges.is_empty()).map(record);
         Entries { flushes: Flushes(records.collect()), ..Entries::default() }

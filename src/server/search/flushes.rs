@@ -15,7 +15,7 @@ use super::entries::Version;
 /// Inclusive ranges of slots, ascending, with gaps between them.
 pub(super) type SlotRanges = Vec<(u16, u16)>;
 
-pub(super) const ALL_SLOTS: (u16, u16) = (0, SLOTS - 1);
+const ALL_SLOTS: (u16, u16) = (0, SLOTS - 1);
 
 /// More than the number of names in a catalog. Only the records of lost names can exceed it.
 const RECORDS_MAX: usize = 1 << 18;

@@ -60,8 +60,8 @@ pub struct Index {
     pub(super) scan: Mutex<Option<Scan>>,
     /// A worker has a time slice of the scan to run.
     pub has_scan_task: AtomicBool,
-    /// The argument of [`Index::exclude_existing_keys`], until a scan adds those keys.
-    excludes_since: Mutex<Option<u64>>,
+    /// Set by [`Index::exclude_existing_keys`], until a scan adds those keys.
+    excludes_keys: AtomicBool,
     pub failures: Mutex<Failures>,
     pub cursors: Mutex<HashMap<u64, Cursor>>,
     /// The number of queries, by dialect.
@@ -127,7 +127,7 @@ impl Index {
             writer: Mutex::default(),
             scan: Some(Scan::default()).into(),
             has_scan_task: false.into(),
-            excludes_since: Mutex::default(),
+            excludes_keys: false.into(),
             failures: Mutex::default(),
             cursors: Mutex::default(),
             uses: Default::default(),
@@ -190,18 +190,17 @@ impl Index {
         self.finish_scan(&mut self.scan.lock());
     }
 
-    /// Like [`Index::skip_scan`], at the creation of an index with `SKIPINITIALSCAN`. In a cluster,
-    /// `slot_changes` counts the changes of the slots of this node.
-    pub fn exclude_existing_keys(&self, ks: &mut Keyspace<'_>, slot_changes: u64) {
+    /// Like [`Index::skip_scan`], at the creation of an index with `SKIPINITIALSCAN`.
+    pub fn exclude_existing_keys(&self, ks: &mut Keyspace<'_>) {
         ks.effects.documents.hide_from(self.id());
-        *self.excludes_since.lock() = Some(slot_changes);
+        self.excludes_keys.store(true, Ordering::Relaxed);
         self.skip_scan();
     }
 
     /// Returns `true` if the index may have keys that `SKIPINITIALSCAN` has excluded. They enter it
-    /// with a scan, and when they arrive from another node.
-    pub fn may_have_older_keys(&self, slot_changes: u64) -> bool {
-        self.definition().skips_scan && *self.excludes_since.lock() != Some(slot_changes)
+    /// with a scan.
+    pub fn may_have_older_keys(&self) -> bool {
+        self.definition().skips_scan && !self.excludes_keys.load(Ordering::Relaxed)
     }
 
     /// Returns the names of the changes that this index receives.
@@ -209,7 +208,7 @@ impl Index {
         &self,
         documents: &'a ChangedDocuments,
     ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let excludes = documents.has_hidden_names() && self.excludes_since.lock().is_some();
+        let excludes = documents.has_hidden_names() && self.excludes_keys.load(Ordering::Relaxed);
         documents.names(excludes.then(|| self.id()))
     }
 
@@ -374,7 +373,10 @@ impl Index {
         self.redefine(definition, statement);
         match *scan {
             None if skips_scan => self.finish_scan(&mut scan),
-            _ => (*scan, *self.excludes_since.lock()) = (Some(Scan::default()), None),
+            _ => {
+                *scan = Some(Scan::default());
+                self.excludes_keys.store(false, Ordering::Relaxed);
+            }
         }
     }
 

@@ -12,7 +12,6 @@ mod queue;
 mod scan;
 mod stored;
 
-use std::collections::HashSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -21,7 +20,7 @@ use std::time::Instant;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use tsubame_cluster::{NodeId, SlotSet};
+use tsubame_cluster::SlotSet;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
 
@@ -57,8 +56,6 @@ pub struct SearchIndexes {
     pub indexer: Indexer,
     /// The version of the slot map with whose primaries the catalog was last the same, or 0.
     pub synced_map_version: AtomicU64,
-    /// The owners of slots that are known to have accepted the `TEMPORARY` indexes of the catalog.
-    pub synced_owners: Mutex<HashSet<NodeId>>,
     /// A background job compares the catalog with theirs, or deletes expired indexes.
     pub has_job: AtomicBool,
     /// The IDs that coming changes will have if they skip the scan, oldest first. Otherwise they will
@@ -98,7 +95,6 @@ impl SearchIndexes {
             synced_map_version,
             has_job,
             announced,
-            synced_owners: Mutex::default(),
             unsynced_flush: Mutex::default(),
             unknown_since: Mutex::default(),
         }

@@ -276,8 +276,7 @@ fn flush_counts_for_the_definitions_that_a_new_primary_has_not_received() {
         [(&[2][..], 0, "[+i]"), (&[2], 2, "[+i]"), (&[0, 1, 2], 1, "[]")]
     {
         let mut cluster = form(2, 2, "");
-        let temporary = "FT.CREATE t TEMPORARY 1000 SCHEMA g TAG";
-        run(&mut cluster.nodes[0].client(), &[CREATE, temporary, "FT.ALIASADD a t"]);
+        run(&mut cluster.nodes[0].client(), &[CREATE, "FT.ALIASADD a i"]);
         let new = add_primary(&mut cluster);
         assert_eq!(cluster.call(new, "ACL SETUSER default -ft._merge"), "+OK");
         move_slot_by_keys(&cluster, new, || ());
@@ -325,19 +324,6 @@ fn flushes_add_up_across_a_restart_and_a_failover() {
         assert_eq!(["FT._LIST", "FT.DICTDUMP d"].map(|line| cluster.call(node, line)), ["[]"; 2]);
     }
     run(&mut cluster.nodes[1].client(), &[CREATE, "FT.ALIASADD a i"]);
-}
-
-#[test]
-fn flush_of_one_primary_ends_a_temporary_index_and_keeps_its_other_documents() {
-    let cluster = form(2, 2, "");
-    let (client, other) = (&mut cluster.nodes[0].client(), &mut cluster.nodes[1].client());
-    run(client, &[CREATE, "FT.CREATE t TEMPORARY 1000 SCHEMA g TAG", "FT.ALIASADD a t"]);
-    run(other, &["HSET d:{a} g x"]);
-    run(client, &["FLUSHALL"]);
-    assert_replies(
-        other,
-        &[("FT._LIST", "[+i]"), ("FT.ALIASADD a i", "+OK"), ("EXISTS d:{a}", ":1")],
-    );
 }
 
 /// Valkey discards a transaction that has an unknown command.

@@ -2,15 +2,13 @@
 
 use tsubame_storage::keyspace::key_slot;
 
-use super::cluster::{
-    CREATE, add_primary, entries, form, move_slot, move_slot_by_keys, wait_for_owner,
-};
+use super::cluster::{CREATE, add_primary, form, move_slot, move_slot_by_keys, wait_for_owner};
 use super::{keys, run};
 use crate::strong::Cluster;
 use crate::support::commands::{assert_replies, call};
 use crate::support::wait_until;
 
-const TEMPORARY: &str = "FT.CREATE t TEMPORARY 1000 SCHEMA g TAG";
+const OTHER: &str = "FT.CREATE t SCHEMA g TAG";
 
 /// Returns a node that knows no other one, and serves a range of slots.
 fn lone_node(slots: &str) -> Cluster {
@@ -48,93 +46,20 @@ fn clusters_that_meet_keep_their_keys_and_their_older_definitions() {
         run(client, &["FT.CREATE k SCHEMA g TAG"]);
         let theirs = lone_node("8192 16383");
         let other = &mut theirs.nodes[0].client();
-        run(other, &["HSET d:{a} g x", TEMPORARY, "FT.ALIASADD a t", "FT.CREATE l SCHEMA g TAG"]);
+        run(other, &["HSET d:{a} g x", OTHER, "FT.ALIASADD a t", "FT.CREATE l SCHEMA g TAG"]);
         run(other, &["FT.CREATE i PREFIX 1 e: SCHEMA g TAG", "FT.DICTADD d b", "FT.DICTDEL d b"]);
-        run(other, &["FT.CREATE j TEMPORARY 1000 SCHEMA g TAG"]);
+        run(other, &["FT.CREATE j SCHEMA g TAG"]);
         run(other, &["FT.CREATE k SCHEMA g TAG", "FT.DROPINDEX k"]);
         let cluster = meet(ours, theirs);
         for node in [first, 1 - first] {
             let client = &mut cluster.nodes[node].client();
             assert_replies(
                 client,
-                &[("FT._LIST", "[+i, +j, +k, +l]"), ("FT.DICTDUMP d", r#"["a"]"#)],
+                &[("FT._LIST", "[+i, +j, +k, +l, +t]"), ("FT.DICTDUMP d", r#"["a"]"#)],
             );
         }
         run(other, &["FT.DROPINDEX j"]);
         assert_eq!(keys(other, "*"), "d:{a} d:{b}");
-    }
-}
-
-#[test]
-fn temporary_index_of_a_joining_node_is_dropped_without_documents() {
-    let (ours, theirs) = (form(1, 1, ""), form(1, 1, ""));
-    run(&mut ours.nodes[0].client(), &["HSET b g x"]);
-    run(
-        &mut theirs.nodes[0].client(),
-        &["CLUSTER FLUSHSLOTS", "FT.CREATE t TEMPORARY 1 SCHEMA g TAG"],
-    );
-    let cluster = meet(ours, theirs);
-    [1, 0].into_iter().for_each(|node| cluster.wait_for_reply(node, "FT._LIST", "[]"));
-    assert_eq!(cluster.call(0, "DBSIZE"), ":1");
-}
-
-#[test]
-fn some_node_rejects_a_foreign_temporary_index_while_slots_move_to_a_new_one() {
-    let (mut cluster, theirs) = (form(1, 1, ""), form(1, 1, ""));
-    let new = add_primary(&mut cluster);
-    let assert_rejected = |name: &str| {
-        run(
-            &mut theirs.nodes[0].client(),
-            &[&format!("FT.CREATE {name} TEMPORARY 1000 SCHEMA g TAG")],
-        );
-        let reply = cluster.nodes[new].client().call(&[&b"FT._MERGE"[..], &entries(&theirs, 0)]);
-        assert_eq!(reply.to_string(), r#""""#);
-        assert_eq!(cluster.call(new, "FT._LIST"), "[]", "{name}");
-    };
-    move_slot(&cluster, 0, new);
-    assert_rejected("by-the-earlier-owner");
-    let (slot, id) = (key_slot(b"b"), cluster.id(new));
-    let rest =
-        format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 {} {} 16383 NODE {id}", slot - 1, slot + 1);
-    cluster.wait_for_reply(0, &rest, "+OK");
-    cluster.wait_for_reply(new, "EXISTS a", ":0");
-    assert_rejected("by-the-only-owner");
-}
-
-#[test]
-fn new_owner_does_not_rely_on_a_source_that_has_been_reset() {
-    let mut cluster = form(1, 1, "--cluster-node-timeout 60000");
-    let new = add_primary(&mut cluster);
-    move_slot(&cluster, 0, new);
-    run(&mut cluster.nodes[0].client(), &["CLUSTER RESET", "CLUSTER ADDSLOTS 0", TEMPORARY]);
-    wait_until("the link closes", || !cluster.call(new, "CLUSTER LINKS").contains("from"));
-    let reply = cluster.nodes[new].client().call(&[&b"FT._MERGE"[..], &entries(&cluster, 0)]);
-    assert_eq!([reply.to_string(), cluster.call(new, "FT._LIST")], [r#""""#, "[]"]);
-}
-
-#[test]
-fn temporary_index_survives_the_last_slot_of_a_node_only_if_that_node_has_it() {
-    for (is_atomic, is_foreign) in [(true, true), (true, false), (false, true), (false, false)] {
-        let slot = key_slot(b"b");
-        let ours = lone_node(&format!("{slot} {slot}"));
-        let theirs = lone_node(&format!("0 {} {} 16383", slot - 1, slot + 1));
-        let (source, target) = (&mut ours.nodes[0].client(), &mut theirs.nodes[0].client());
-        run(source, &["HSET b g x", "CONFIG SET cluster-allow-replica-migration no"]);
-        if is_foreign {
-            run(source, &["ACL SETUSER default -ft._catalog"]);
-            run(target, &[TEMPORARY]);
-        }
-        let cluster = meet(ours, theirs);
-        if !is_foreign {
-            run(target, &[TEMPORARY]);
-        }
-        let migrate = format!("MIGRATE 127.0.0.1 {} b 0 60000", cluster.nodes[1].port);
-        match is_atomic {
-            true => move_slot(&cluster, 0, 1),
-            false => move_slot_by_keys(&cluster, 1, || run(source, &[&migrate])),
-        }
-        cluster.wait_for_reply(1, "FT._DROPINDEXIFX t", "+OK");
-        assert_eq!(call(target, "DBSIZE") == ":1", is_foreign, "atomic: {is_atomic}");
     }
 }
 
@@ -146,7 +71,7 @@ fn node_that_takes_all_slots_keeps_the_keys_and_definitions_of_their_owner() {
         // The nodes exchange nothing outside the migration.
         let refuse = "ACL SETUSER default -ft._catalog";
         run(source, &["HSET d:1 g x", definition, refuse]);
-        run(target, &[TEMPORARY, CREATE, "FT.DROPINDEX i", "CLUSTER FLUSHSLOTS", refuse]);
+        run(target, &[CREATE, "FT.DROPINDEX i", "CLUSTER FLUSHSLOTS", refuse]);
         let cluster = meet(ours, theirs);
         start_moving_all_slots(&cluster);
         wait_for_owner(&cluster, 1);
@@ -163,7 +88,7 @@ fn definitions_from_before_and_during_a_migration_reach_the_log_of_its_target() 
     wait_until("the keys are copied", || {
         call(source, "CLUSTER GETSLOTMIGRATIONS").contains("waiting-to-pause")
     });
-    run(source, &[TEMPORARY, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0"]);
+    run(source, &[OTHER, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0"]);
     wait_for_owner(&cluster, new);
     for index in ["i", "t"] {
         assert_eq!(cluster.call(new, &format!("FT.SEARCH {index} * LIMIT 0 0")), "[:1]");
@@ -172,18 +97,18 @@ fn definitions_from_before_and_during_a_migration_reach_the_log_of_its_target() 
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     cluster.start_again(new);
     cluster.wait_for_reply(new, "FT.SEARCH i * LIMIT 0 0", "[:2]");
-    cluster.wait_for_reply(new, "FT.DROPINDEX t", "+OK");
+    cluster.wait_for_reply(new, "FT.DROPINDEX t DD", "+OK");
     assert_eq!(cluster.call(new, "DBSIZE"), ":0");
 }
 
 #[test]
-fn temporary_index_survives_a_first_slot_that_moves_key_by_key() {
+fn definition_follows_a_first_slot_that_moves_key_by_key() {
     let mut cluster = form(1, 1, "--cluster-node-timeout 60000");
     let (new, source) = (add_primary(&mut cluster), &mut cluster.nodes[0].client());
     let migrate = format!("MIGRATE 127.0.0.1 {} b 0 60000", cluster.nodes[new].port);
     run(source, &["HSET b g x"]);
-    move_slot_by_keys(&cluster, new, || run(source, &[&migrate, TEMPORARY]));
-    assert_replies(source, &[("FT.SEARCH t * LIMIT 0 0", "[:1]"), ("FT.DROPINDEX t", "+OK")]);
+    move_slot_by_keys(&cluster, new, || run(source, &[&migrate, OTHER]));
+    assert_replies(source, &[("FT.SEARCH t * LIMIT 0 0", "[:1]"), ("FT.DROPINDEX t DD", "+OK")]);
     assert_eq!(cluster.call(new, "DBSIZE"), ":0");
 }
 
@@ -191,7 +116,7 @@ fn temporary_index_survives_a_first_slot_that_moves_key_by_key() {
 fn only_slot_takes_the_definitions_along_key_by_key() {
     let mut cluster = lone_node(&format!("{0} {0}", key_slot(b"b")));
     let (new, source) = (add_primary(&mut cluster), &mut cluster.nodes[0].client());
-    run(source, &[CREATE, TEMPORARY, "CONFIG SET cluster-allow-replica-migration no"]);
+    run(source, &[CREATE, OTHER, "CONFIG SET cluster-allow-replica-migration no"]);
     let target = &mut cluster.nodes[new].client();
     run(target, &["ACL SETUSER default -ft._catalog -ft._merge"]);
     let line = format!("CLUSTER SETSLOT {} MIGRATING {}", key_slot(b"b"), cluster.id(new));
@@ -204,42 +129,10 @@ fn only_slot_takes_the_definitions_along_key_by_key() {
 }
 
 #[test]
-fn new_owner_does_not_rely_on_its_source_for_the_keys_of_a_drained_node() {
-    let (mut cluster, theirs) = (form(2, 2, "--cluster-node-timeout 60000"), form(1, 1, ""));
-    let new = add_primary(&mut cluster);
-    run(&mut theirs.nodes[0].client(), &[TEMPORARY]);
-    move_slot(&cluster, 0, new);
-    let drain = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 8192 16383 NODE {}", cluster.id(new));
-    cluster.wait_for_reply(1, &drain, "+OK");
-    cluster.wait_for_reply(new, "EXISTS a", ":0");
-    let reply = cluster.nodes[new].client().call(&[&b"FT._MERGE"[..], &entries(&theirs, 0)]);
-    assert_eq!(reply.to_string(), r#""""#);
-    assert!(cluster.call(new, "INFO search").contains("of_indexes:0"));
-}
-
-#[test]
-fn source_does_not_confirm_an_index_that_reaches_its_target_later() {
-    let (mut cluster, theirs) = (lone_node(&format!("{0} {0}", key_slot(b"b"))), form(1, 1, ""));
-    let (new, source) = (add_primary(&mut cluster), &mut cluster.nodes[0].client());
-    let target = &mut cluster.nodes[new].client();
-    run(source, &[CREATE, "CONFIG SET cluster-allow-replica-migration no"]);
-    [source, &mut *target]
-        .into_iter()
-        .for_each(|it| run(it, &["ACL SETUSER default -ft._catalog"]));
-    run(&mut theirs.nodes[0].client(), &[TEMPORARY]);
-    move_slot_by_keys(&cluster, new, || {
-        target.call(&[&b"FT._MERGE"[..], &entries(&theirs, 0)]);
-        assert_eq!(call(target, "FT._LIST"), "[+i, +t]");
-    });
-    assert_eq!(call(target, "FT._LIST"), "[+i]");
-}
-
-#[test]
 fn node_brings_no_definitions_or_deletions_to_its_next_cluster() {
     let (mut old, new) = (form(1, 1, "--appendonly yes --appendfsync always"), form(1, 1, ""));
     run(&mut new.nodes[0].client(), &[CREATE]);
-    let temporary = "FT.CREATE t TEMPORARY 1000 SCHEMA g TAG";
-    run(&mut old.nodes[0].client(), &[CREATE, "FT.DROPINDEX i", temporary, "CLUSTER RESET"]);
+    run(&mut old.nodes[0].client(), &[CREATE, "FT.DROPINDEX i", OTHER, "CLUSTER RESET"]);
     old.nodes[0].kill();
     old.start_again(0);
     assert_eq!(old.call(0, &format!("CLUSTER MEET 127.0.0.1 {}", new.nodes[0].port)), "+OK");
@@ -251,7 +144,7 @@ fn node_brings_no_definitions_or_deletions_to_its_next_cluster() {
 fn flush_does_not_count_in_the_next_cluster_of_its_node() {
     for nodes in [1, 2] {
         let (old, new) = (form(1, nodes, ""), form(1, 1, ""));
-        run(&mut new.nodes[0].client(), &[CREATE, "FT.CREATE t TEMPORARY 1000 SCHEMA g TAG"]);
+        run(&mut new.nodes[0].client(), &[CREATE, "FT.CREATE t SCHEMA g TAG"]);
         let client = &mut old.nodes[0].client();
         run(client, &["FLUSHALL", "CLUSTER FLUSHSLOTS"]);
         run(client, &[&format!("CLUSTER MEET 127.0.0.1 {}", new.nodes[0].port)]);

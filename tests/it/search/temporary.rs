@@ -1,21 +1,13 @@
 //! `TEMPORARY` indexes.
 
-use tsubame_storage::keyspace::key_slot;
-use xxhash_rust::xxh3::xxh3_64;
-
-use super::cluster::form;
 use super::{count, index_info, keys, run, start};
 use crate::backup::Storage;
-use crate::strong::Cluster;
+use crate::group::Group;
 use crate::support::commands::{assert_replies, call};
-use crate::support::{Client, wait_until};
+use crate::support::wait_until;
 use crate::tools::import;
 
 const UNUSED: &str = "FT.CREATE unused TEMPORARY 1 PREFIX 1 u: SCHEMA g TAG";
-
-fn has_index(client: &mut Client, name: &str) -> bool {
-    call(client, "FT._LIST").contains(name)
-}
 
 #[test]
 fn idle_index_is_deleted_with_its_documents_also_on_a_replica() {
@@ -33,27 +25,16 @@ fn idle_index_is_deleted_with_its_documents_also_on_a_replica() {
     assert_eq!(call(client, "KEYS *"), r#"["u:2"]"#);
 }
 
-/// The first node decides, but sees none of the writes.
 #[test]
-fn index_stays_while_any_node_of_a_cluster_uses_it() {
-    let cluster = form(2, 2, "");
-    let [first, second] = &mut [0, 1].map(|node| cluster.nodes[node].client());
-    run(first, &["HSET u:{b} g x", "HSET w:{b} g x", "HSET q:{b} g x"]);
-    run(second, &["HSET u:{a} g x", "FT.CREATE unused TEMPORARY 6 PREFIX 1 u: SCHEMA g TAG"]);
-    run(second, &["FT.CREATE written TEMPORARY 4 PREFIX 1 w: SCHEMA g TAG"]);
-    run(second, &["FT.CREATE queried TEMPORARY 4 PREFIX 1 q: SCHEMA g TAG"]);
-    wait_until("the unused index expires", || {
-        run(second, &["HINCRBY w:{a} n 1", "FT.SEARCH queried *"]);
-        !has_index(second, "unused")
-    });
-    assert_replies(first, &[("FT._LIST", "[+queried, +written]"), ("DBSIZE", ":2")]);
-    assert_eq!(call(second, "KEYS *"), r#"["w:{a}"]"#);
-    // A node that has been written since the check keeps its documents.
-    let statement = b"*9\r\n$9\r\nFT.CREATE\r\n$1\r\nl\r\n$9\r\nTEMPORARY\r\n$3\r\n999\r\n\
-        $6\r\nSCHEMA\r\n$1\r\ng\r\n$3\r\nTAG\r\n$1\r\nn\r\n$7\r\nNUMERIC\r\n";
-    run(second, &["FT.CREATE l TEMPORARY 999 SCHEMA g TAG n NUMERIC"]);
-    let purge = format!("FT._PURGE l {} DELETE IDLE", xxh3_64(statement));
-    assert_replies(second, &[(&purge, "-TRYAGAIN The index is in use"), ("DBSIZE", ":1")]);
+fn cluster_refuses_the_option_and_keeps_the_documents_of_a_loaded_index() {
+    let mut server = start(&[]);
+    run(&mut server.client(), &["HSET u:1 g x", "FT.CREATE i TEMPORARY 999 SCHEMA g TAG", "SAVE"]);
+    server.kill();
+    server.start_again(&["--cluster-enabled", "yes"]);
+    let client = &mut server.client();
+    let reply = call(client, UNUSED);
+    assert!(reply.contains("not supported in cluster mode") && reply.contains("EXPIRE"), "{reply}");
+    assert_replies(client, &[("FT._LIST", "[+i]"), ("FT.DROPINDEX i", "+OK"), ("DBSIZE", ":1")]);
 }
 
 #[test]
@@ -109,33 +90,6 @@ fn write_before_the_index_or_with_a_rollback_adds_no_excluded_key() {
 }
 
 #[test]
-fn key_that_returns_from_an_aborted_migration_is_not_deleted() {
-    let cluster = form(2, 2, "");
-    let (client, slot) = (&mut cluster.nodes[0].client(), key_slot(b"b"));
-    run(client, &["HSET b g x", "FT.CREATE i TEMPORARY 999 SKIPINITIALSCAN SCHEMA g TAG"]);
-    run(client, &[&format!("CLUSTER SETSLOT {slot} MIGRATING {}", cluster.id(1)), "HSET b g y"]);
-    run(client, &[&format!("CLUSTER SETSLOT {slot} STABLE"), "FT.DROPINDEX i"]);
-    assert_eq!(call(client, "DBSIZE"), ":1");
-}
-
-#[test]
-fn excluded_key_is_not_deleted_after_its_slot_has_moved() {
-    let cluster = form(2, 2, "");
-    let [first, second] = &mut [0, 1].map(|node| cluster.nodes[node].client());
-    run(first, &["HSET {b}old g x", "FT.CREATE i TEMPORARY 999 SKIPINITIALSCAN SCHEMA g TAG"]);
-    run(second, &["HSET {a}new g x"]);
-    assert_replies(first, &[("FT.DROPINDEX i", "+OK"), ("DBSIZE", ":1")]);
-    assert_eq!(call(second, "DBSIZE"), ":0");
-    run(first, &["FT.CREATE i TEMPORARY 999 SKIPINITIALSCAN SCHEMA g TAG"]);
-    let slot = key_slot(b"b");
-    run(first, &[&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", cluster.id(1))]);
-    cluster.wait_for_reply(0, "GET b", "-MOVED");
-    cluster.wait_for_reply(1, "FT.SEARCH i * NOCONTENT", "[:1");
-    cluster.wait_for_reply(0, "FT.DROPINDEX i", "+OK");
-    assert_eq!(call(second, "KEYS *"), r#"["{b}old"]"#);
-}
-
-#[test]
 fn restored_index_has_no_timer() {
     let (source, target) = (start(&[]), start(&[]));
     let create = "FT.CREATE i TEMPORARY 999 PREFIX 2 k SCHEMA SCHEMA g TAG";
@@ -161,12 +115,12 @@ fn wait_for_timer(seconds: u64) {
 #[test]
 #[ignore = "slow"]
 fn timer_stops_while_a_primary_has_no_lease() {
-    let cluster = Cluster::start(1, 3, "--cluster-replica-no-failover yes");
-    let client = &mut cluster.nodes[0].client();
+    let group = Group::start("");
+    let client = &mut group.nodes[0].client();
     run(client, &["FT.CREATE i TEMPORARY 5 SCHEMA g TAG", "HSET k g x"]);
-    cluster.nodes[1].while_stopped(|| {
-        cluster.nodes[2].while_stopped(|| {
-            wait_until("the lease ends", || call(client, "FT.GET i k").starts_with("-CLUSTERDOWN"));
+    group.nodes[1].while_stopped(|| {
+        group.nodes[2].while_stopped(|| {
+            wait_until("the lease ends", || call(client, "FT.GET i k").starts_with("-MASTERDOWN"));
             wait_for_timer(5);
             assert!(call(client, "INFO keyspace").contains("keys=1"));
         });

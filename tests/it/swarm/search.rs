@@ -32,6 +32,10 @@ pub(super) fn create(plan: &Plan, addresses: &Addresses, is_first_phase: bool) {
     let router = &mut Router::new(addresses);
     // There are no documents yet, so the option must hide none.
     create_with(router, if is_first_phase { "SKIPINITIALSCAN" } else { "" });
+    // A cluster refuses the option.
+    if plan.is_cluster() {
+        return;
+    }
     for (name, options) in [("temporary", Vec::new()), ("excluded", command!["SKIPINITIALSCAN"])] {
         let keys = Vec::from_iter((0..plan.groups).map(|group| plan.key(group, name)));
         for (group, key) in keys.iter().enumerate() {
@@ -44,7 +48,7 @@ pub(super) fn create(plan: &Plan, addresses: &Addresses, is_first_phase: bool) {
 
 /// Drops the temporary indexes, and checks that the excluded keys remain.
 pub(super) fn drop_temporary(plan: &Plan, router: &mut Router, may_have_lost_writes: bool) {
-    if !plan.has(Feature::Search) {
+    if !plan.has(Feature::Search) || plan.is_cluster() {
         return;
     }
     for name in ["temporary", "excluded"] {
@@ -166,19 +170,16 @@ pub(super) fn check_vector_removal(plan: &Plan, deployment: &Deployment<'_>, rng
     router.call(0, command!["FT.DROPINDEX", "vectors", "DD"]);
 }
 
-/// Sends a primary the definitions of another cluster, which would delete the index and all hashes.
+/// Sends a primary the definitions of another cluster, which would delete the index.
 /// [`check_flush`] notices if they have an effect.
 pub(super) fn send_foreign_definitions(plan: &Plan, deployment: &Deployment<'_>) {
     if !plan.has(Feature::Search) || !plan.is_cluster() {
         return;
     }
     let foreign = Server::start(&["--cluster-enabled", "yes"]);
-    for line in [
-        "CLUSTER ADDSLOTSRANGE 0 16383",
-        "FT.CREATE index SCHEMA n TAG",
-        "FT.DROPINDEX index",
-        "FT.CREATE foreign TEMPORARY 1000 SCHEMA n TAG",
-    ] {
+    for line in
+        ["CLUSTER ADDSLOTSRANGE 0 16383", "FT.CREATE index SCHEMA n TAG", "FT.DROPINDEX index"]
+    {
         expect_ok(foreign.port, line);
     }
     let reply = foreign.client().call(&["FT._CATALOG", "0"]);
