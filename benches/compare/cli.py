@@ -11,8 +11,8 @@ The peers are installed from conda-forge into TSUBAME_TEST_CACHE (default ~/.cac
 Without micromamba, they are taken from PATH. The real records of the suite `memory` are downloaded
 with pip. Missing peers, tools and data are reported as skipped.
 
-The suites `json`, `probabilistic`, `search` and `time-series` need TSUBAME_REDIS_STACK: a program
-that starts Redis with those modules.
+The suites `json`, `probabilistic`, `search`, `search-shapes` and `time-series` need
+TSUBAME_REDIS_STACK: a program that starts Redis with those modules.
 The suite `strong` needs Go, and `h2load` from nghttp2 for the comparison with etcd.
 The suite `tiered` needs 15 GB in TMPDIR (default /tmp), which must be on the disk to measure.
 """

@@ -34,19 +34,38 @@ def api_descriptions() -> list[tuple[str, str]]:
     """Returns each distinct description of a type or a member as plain text, with its service."""
     parts = ((service, part) for service, shape in api_shapes(1)
              for part in (shape, *shape.get("members", {}).values()))
-    texts = {" ".join(re.sub("<[^>]*>", " ", part.get("documentation", "")).split()): service
-             for service, part in parts}
+    texts = {plain_text(part): service for service, part in parts}
     return [(service, text) for text, service in texts.items() if text]
 
 
 def api_shapes(step: int):
     """Yields the name of every `step`-th AWS service with each of its types."""
+    return ((name, shape) for name, api in apis(step) for shape in api["shapes"].values())
+
+
+def api_documentation():
+    """Yields the service, kind, name as words and description of each operation, type and member."""
+    for service, api in apis(1):
+        members = (it for shape in api["shapes"].values() for it in shape.get("members", {}).items())
+        kinds = {"operation": api["operations"].items(), "shape": api["shapes"].items(), "member": members}
+        for kind, parts in kinds.items():
+            # Every third one leaves room for all services.
+            for name, part in list(parts)[::3]:
+                if text := plain_text(part):
+                    yield service, kind, re.sub("(?<=[a-z])(?=[A-Z])", " ", name), text
+
+
+def plain_text(part: dict) -> str:
+    return " ".join(re.sub("<[^>]*>", " ", part.get("documentation", "")).split())
+
+
+def apis(step: int):
+    """Yields the name and the description of every `step`-th AWS service."""
     with ZipFile(tools.download_wheel(*BOTOCORE)) as wheel:
         names = [name for name in wheel.namelist()
                  if re.fullmatch(r"botocore/data/[^/]+/[^/]+/service-2\.json\.gz", name)]
         for name in sorted(names, key=lambda name: name.split("/"))[::step]:
-            for shape in json.loads(gzip.decompress(wheel.read(name)))["shapes"].values():
-                yield name.split("/")[2], shape
+            yield name.split("/")[2], json.loads(gzip.decompress(wheel.read(name)))
 
 
 def cities() -> list[dict]:

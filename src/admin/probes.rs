@@ -70,6 +70,9 @@ pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeRespons
         }
         None => {}
     }
+    if server.search.is_rebuilding() {
+        return unavailable("building search indexes\n");
+    }
     // A rolling restart must not stop the next node before this one counts as a copy again.
     let consensus = server.consensus.get().filter(|it| it.is_strong() || server.is_group());
     if let Some(Err(reason)) = consensus.map(|it| it.check_ready()) {

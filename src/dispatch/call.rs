@@ -144,6 +144,9 @@ impl<'a> Call<'a> {
         if let Some(shared_call) = SharedCall::find(self) {
             return shared_call.start(self);
         }
+        if self.executor.store().document_readers.has_any() {
+            self.show_keys_to_readers();
+        }
         match self.command.spec.run {
             Run::OnShard(handler) | Run::Local(handler) | Run::Exclusive(handler) => {
                 let (result, blocked) = self.execute(handler);
@@ -155,6 +158,17 @@ impl<'a> Call<'a> {
             Run::Exec => exec::exec(self),
             Run::Script { find, read_only, .. } => script::eval(self, find, read_only),
             Run::Container => unreachable!("the arity check rejects a container command"),
+        }
+    }
+
+    /// Lets running search queries copy the documents that this command may change.
+    #[cold]
+    fn show_keys_to_readers(&mut self) {
+        if self.command.is_write() {
+            let (db, mut ks) = (self.client.db, self.executor.keyspace(0));
+            self.command
+                .key_names(*self.args)
+                .for_each(|key| ks.before_document_write(db, &key, None));
         }
     }
 

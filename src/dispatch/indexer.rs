@@ -61,6 +61,9 @@ pub fn apply_index_reset(server: &Arc<Server>, ks: &mut Keyspace<'_>) {
             *server.search.unsynced_flush.lock() = Some((slots.clone(), unix_ms()));
         }
         server.search.reset(ks.store, reset, slots);
+        if !server.status.is_rejecting(RejectReason::Loading) {
+            server.search.catalog().indexes().for_each(|index| index.start());
+        }
         wake_indexer(server);
     }
 }
@@ -125,10 +128,16 @@ fn run(server: &Arc<Server>) {
     let (search, indexer) = (&server.search, &server.search.indexer);
     while !server.is_stopping() {
         search.set_maxmemory(server.config.maxmemory.get());
-        let catalog = Arc::clone(&search.catalog());
-        let due = catalog.indexes().map(|index| maintain(server, index)).min();
+        let visit = |index: Arc<Index>| {
+            let due = maintain(server, &index);
+            if due != Due::WhenWoken {
+                indexer.schedule(&index);
+            }
+            due
+        };
+        let due = indexer.take_scheduled().map(visit).min();
         let retired = std::mem::take(&mut *indexer.retired.lock());
-        drop((catalog, retired));
+        drop(retired);
         if indexer.has_waiters.swap(false, Ordering::SeqCst) {
             (0..server.worker_count()).for_each(|worker| server.post(worker, Message::Retry));
         }
@@ -139,13 +148,15 @@ fn run(server: &Arc<Server>) {
                 // A writer reads this flag after it has queued its changes.
                 indexer.is_idle.store(true, Ordering::SeqCst);
                 match due {
-                    _ if search.has_queued_changes() => {}
+                    _ if search.longest_queue_bytes() > 0 => {}
                     Due::Later => thread::park_timeout(POLL_INTERVAL),
+                    // A query may have applied the changes, but does not merge.
+                    _ if indexer.has_scheduled() => {}
                     _ => thread::park(),
                 }
                 indexer.is_idle.store(false, Ordering::SeqCst);
                 // Queries usually apply single changes themselves, before this thread would.
-                if search.has_queued_changes() && !search.has_urgent_changes() {
+                if (1..search.queue_bytes_urgent()).contains(&search.longest_queue_bytes()) {
                     thread::park_timeout(BATCH_INTERVAL);
                 }
             }
@@ -165,6 +176,7 @@ fn maintain(server: &Arc<Server>, index: &Arc<Index>) -> Due {
         let index = index.clone();
         spawn_on_pool(server, Pool::Offload, move |server| {
             index.finish_merge(merge.run());
+            server.search.indexer.schedule(&index);
             server.search.indexer.wake();
         });
     }
@@ -173,10 +185,12 @@ fn maintain(server: &Arc<Server>, index: &Arc<Index>) -> Due {
         let index = index.clone();
         spawn_on_pool(server, Pool::Offload, move |server| {
             index.link(steps, LINK_STEP);
+            server.search.indexer.schedule(&index);
             server.search.indexer.wake();
         });
     }
-    let is_urgent = server.search.has_urgent_changes() && !index.is_current(&after);
+    let is_urgent =
+        index.queued_bytes() >= server.search.queue_bytes_urgent() && !index.is_current(&after);
     let (has_changed, has_error) =
         (before.as_ptr() != Arc::as_ptr(&after), after.read_error.is_some());
     drop(after);
@@ -186,6 +200,7 @@ fn maintain(server: &Arc<Server>, index: &Arc<Index>) -> Due {
     let has_garbage = index.free_replaced_segments(extra_bytes);
     match () {
         () if is_urgent => Due::Now,
+        () if index.queued_bytes() > 0 => scan.min(Due::Soon),
         () if has_cursors || has_error => scan.min(Due::Later),
         () if has_changed => scan.min(Due::Soon),
         () if has_garbage => scan.min(Due::Later),

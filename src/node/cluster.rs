@@ -252,6 +252,7 @@ impl BusHost for Host {
             is_streaming: replication.is_link_up(),
             is_loading,
             is_promotable: self.server.promotion_blocker().is_none(),
+            is_indexing: self.server.search.is_rebuilding(),
             has_aof: self.server.config.appendonly.get(),
         }
     }

@@ -469,6 +469,9 @@ impl Applier {
         if Persistence::of(server).aof.has_base() {
             args.extend(["FACK", &synced]);
         }
+        if server.search.is_rebuilding() {
+            args.extend(["INDEXING", "1"]);
+        }
         if let Some([offset, term, incarnation]) = &ack {
             args.extend(["COMMIT", offset, term, incarnation]);
         }

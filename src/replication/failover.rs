@@ -5,6 +5,7 @@
 //! given.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tsubame_storage::oplog::PendingWrites;
 
@@ -90,14 +91,42 @@ pub(super) fn failover_decision(server: &Server, now_ms: u64) -> FailoverDecisio
     let is_caught_up =
         |replica: &&Arc<Replica>| replica.state() == ReplicaState::Online && replica.acked() >= end;
     let address = |replica: &Arc<Replica>| (replica.ip.clone(), replica.port);
-    if let Some(replica) = replicas.iter().filter(is_candidate).find(is_caught_up) {
+    let is_indexing = |replica: &Arc<Replica>| replica.is_indexing.load(Ordering::Acquire);
+    let has_timed_out = failover.deadline_ms.is_some_and(|deadline| now_ms >= deadline);
+    let candidates = || replicas.iter().filter(is_candidate);
+    let waits_for_indexes =
+        !has_timed_out && candidates().count() > 0 && candidates().all(is_indexing);
+    if waits_for_indexes != (failover.state == FailoverState::WaitingForIndexes) {
+        return FailoverDecision::SetPaused(!waits_for_indexes);
+    } else if let Some(replica) =
+        candidates().filter(is_caught_up).find(|it| !waits_for_indexes && !is_indexing(it))
+    {
         return FailoverDecision::Ready(address(replica));
     }
-    let has_timed_out = failover.deadline_ms.is_some_and(|deadline| now_ms >= deadline);
     match (has_timed_out, &failover.target) {
         (true, Some(target)) if failover.is_forced => FailoverDecision::Forced(target.clone()),
         (true, _) => FailoverDecision::TimedOut,
         (false, _) => FailoverDecision::Wait,
+    }
+}
+
+/// Resumes writes while the candidates build their search indexes, or pauses them again. The caller
+/// holds the global barrier.
+pub(super) fn set_failover_paused(server: &Server, is_paused: bool) {
+    let mut failover = server.replication.failover.lock();
+    let Some(failover) = failover.as_mut().filter(|it| it.state != FailoverState::InProgress)
+    else {
+        return;
+    };
+    server.replication.set_suppresses_pings(is_paused);
+    if is_paused {
+        failover.state = FailoverState::WaitingForSync;
+        server.pause.set(PausePurpose::Failover, PauseKind::Write);
+        server.replication.request_acks();
+    } else {
+        tracing::info!("FAILOVER waits until the replica has built its search indexes.");
+        failover.state = FailoverState::WaitingForIndexes;
+        server.end_pause(PausePurpose::Failover);
     }
 }
 
@@ -125,12 +154,12 @@ pub(super) fn fail_over_to(
     is_synced: bool,
 ) {
     match server.replication.failover.lock().as_mut() {
-        Some(failover) => {
+        Some(failover) if failover.state != FailoverState::WaitingForIndexes => {
             failover.state = FailoverState::InProgress;
             failover.target = Some((host.clone(), port));
         }
-        // The failover was aborted in the meantime.
-        None => return,
+        // The failover was aborted in the meantime, or writes have resumed.
+        _ => return,
     }
     match is_synced {
         true => tracing::info!("Failover target is synced, failing over to {host}:{port}."),
@@ -145,6 +174,7 @@ pub(super) enum FailoverDecision {
     Ready((String, u16)),
     /// The target has not caught up, but the timeout has expired and FORCE was given.
     Forced((String, u16)),
+    SetPaused(bool),
     Wait,
     TimedOut,
 }

@@ -209,6 +209,7 @@ impl ReplicaFeed {
         let number = |index| args.get(index).and_then(parse_u64);
         let Some(offset) = number(2).filter(|_| args.is(1, "ack")) else { return };
         let replica = &self.replica;
+        replica.is_indexing.store(args.iter().any(|arg| arg == b"INDEXING"), Ordering::Release);
         replica.acked.fetch_max(offset, Ordering::AcqRel);
         if let Some(offset) = number(4).filter(|_| args.is(3, "fack")) {
             replica.acked_fsync.fetch_max(offset, Ordering::AcqRel);

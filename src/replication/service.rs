@@ -20,7 +20,7 @@ use super::{feed, primary_link};
 use crate::dispatch::under_barrier;
 use crate::persistence::{Persistence, snapshot_size_estimate, spill_area};
 use crate::replication::abort_failover;
-use crate::replication::failover::{fail_over_to, failover_decision};
+use crate::replication::failover::{fail_over_to, failover_decision, set_failover_paused};
 use crate::replication::role::free_backlog;
 use crate::server::command::{CommandError, Completion, WaitTarget};
 use crate::server::replication::{Replica, ReplicaState, ServiceRequest};
@@ -279,6 +279,9 @@ impl ReplicationService {
     fn advance_failover(&self, now_ms: u64) {
         match failover_decision(&self.server, now_ms) {
             FailoverDecision::Wait => {}
+            FailoverDecision::SetPaused(is_paused) => {
+                under_barrier(&self.server, move |it| set_failover_paused(&it.server, is_paused));
+            }
             FailoverDecision::Ready(address) => self.fail_over_to(address, true),
             FailoverDecision::Forced(address) => self.fail_over_to(address, false),
             FailoverDecision::TimedOut => {

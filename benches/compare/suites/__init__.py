@@ -1,7 +1,8 @@
 """The suites, in the order of the report."""
 
 from . import (bullmq, cache, closed_loop, cluster, importing, json, latency, memory,
-               probabilistic, search, sentinel, strong, tiered, time_series, vector_set)
+               probabilistic, search, search_shapes, sentinel, strong, tiered, time_series,
+               vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -23,4 +24,5 @@ SUITES = {
     "time-series": time_series.SUITE,
     "vector-set": vector_set.SUITE,
     "search": search.SUITE,
+    "search-shapes": search_shapes.SUITE,
 }

@@ -141,12 +141,17 @@ def run_vectors(session: Session, servers: list[Server], products: list[Product]
         session.alternate(UPDATES, servers, lambda server: send(server, updates))
 
 
-def run(session: Session) -> None:
+def products_of(session: Session) -> list[Product]:
     products = [session.tsubame]
     if not session.no_peers:
         if not (peer := os.environ.get("TSUBAME_REDIS_STACK")):
             raise Skipped("TSUBAME_REDIS_STACK is not set")
         products.append(Product("Redis Stack", Path(peer)))
+    return products
+
+
+def run(session: Session) -> None:
+    products = products_of(session)
     if any(map(session.wants, [TEXT_WRITES, *TEXT_QUERIES])):
         with session.reporting_failure("search: text"), running(products) as servers:
             run_text(session, servers)

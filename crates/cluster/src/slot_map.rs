@@ -158,6 +158,8 @@ pub struct SlotMap {
     preferred: EndpointType,
     /// Index into `nodes` for each slot.
     owners: Box<[u16]>,
+    /// The owner of each run of slots.
+    run_owners: Vec<u16>,
     nodes: Vec<Endpoint>,
     myself: u16,
     /// This node if it is a primary, otherwise its primary.
@@ -203,6 +205,7 @@ impl SlotMap {
             stable: (0..SLOTS).filter(stable).collect(),
             my_primary: index_of(cluster.primary_of(cluster.my_key())),
             incomplete: cluster.incomplete_slots().clone(),
+            run_owners: owners.chunk_by(u16::eq).map(|run| run[0]).collect(),
             owners,
             nodes,
             myself,
@@ -288,7 +291,7 @@ impl SlotMap {
 
     /// Returns the IP address and the client port of each other node that owns slots or is in `also`.
     pub fn other_owners(&self, also: &[NodeId], is_tls: bool) -> Vec<(String, u16)> {
-        let mut owners: Vec<u16> = self.owners.chunk_by(u16::eq).map(|run| run[0]).collect();
+        let mut owners = self.run_owners.clone();
         owners.extend((0..).zip(&self.nodes).filter(|it| also.contains(&it.1.id)).map(|it| it.0));
         owners.compact_sort();
         owners.dedup();

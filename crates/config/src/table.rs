@@ -669,14 +669,14 @@ directives! {
     // The `search-*` directives are from Redis 8.
     /// Dialect of the search queries that name none.
     search_default_dialect: Int = int("search-default-dialect", 1, 1, 4),
-    /// Most rows of an aggregation. Tsubame limits their memory instead.
-    search_max_aggregate_results: Int<u64> = int("search-max-aggregate-results", 2_147_483_648, 0, i64::MAX).without_effect(),
+    /// Largest count in a `LIMIT` of `FT.AGGREGATE`.
+    search_max_aggregate_results: Int<u64> = int("search-max-aggregate-results", 2_147_483_648, 0, i64::MAX),
     /// Most words that a pattern matches. Tsubame always matches all.
     search_max_prefix_expansions: Int<u64> = int("search-max-prefix-expansions", 200, 1, i64::MAX).without_effect(),
     /// Largest offset and largest count in the `LIMIT` of `FT.SEARCH`.
     search_max_search_results: Int<usize> = int("search-max-search-results", 1_000_000, 0, i64::MAX),
-    /// Shortest prefix in a search query. It is always 2.
-    search_min_prefix: Int<u64> = int("search-min-prefix", 2, 1, i64::MAX).without_effect(),
+    /// Bytes of the shortest prefix, suffix or infix that matches anything in a search query.
+    search_min_prefix: Int<u64> = int("search-min-prefix", 2, 1, i64::MAX),
     /// Whether a search query that times out returns its partial result. It never does.
     search_on_timeout: Text = text_or("search-on-timeout", "fail").without_effect(),
     /// Milliseconds after which a search query without `TIMEOUT` fails. 0 means no limit.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::error::invalid;
-use crate::{Corpus, Error, Selection, Source};
+use crate::{Corpus, Error, Name, Selection, Source};
 
 /// The granularity of [`Host::reserve`].
 const RESERVATION_BYTES: usize = 16 << 10;
@@ -13,10 +13,15 @@ pub trait Host {
     /// Called after about [`Context::STEPS_PER_POLL`] steps, and before any longer piece of work.
     fn poll(&mut self) -> Result<(), Error>;
 
-    /// Copies the current values of at most [`Context::FETCH_KEYS_MAX`] keys. If the index has
-    /// changed since the view, the copies also need the fields of
-    /// [`Definition::selection`](crate::Definition::selection).
+    /// Copies the values of at most [`Context::FETCH_KEYS_MAX`] keys. If some are newer than the view,
+    /// all copies also need the fields of [`Definition::selection`](crate::Definition::selection).
     fn fetch(&mut self, keys: &[&[u8]], selection: &Selection) -> Result<Fetched, Error>;
+
+    /// Returns the result of [`Plan::read_part`](crate::Plan::read_part) on each shard of a cluster, for
+    /// the documents with these keys.
+    fn look_up(&mut self, _keys: Vec<Name>) -> Result<Vec<Name>, Error> {
+        Err(invalid!("There are no shards"))
+    }
 
     /// Reports an upper bound for the size of the rows of the query, whenever that has grown.
     fn reserve(&mut self, _bytes: usize) {}
@@ -27,16 +32,13 @@ pub trait Host {
 pub struct Fetched {
     /// One item per key. `None` if the key is missing, has expired or has another type.
     pub sources: Vec<Option<Source>>,
-    /// No document of the index has been written since the view.
+    /// All documents are as they were in the view. Otherwise each is returned only if it still matches.
     pub is_view_current: bool,
 }
 
 /// The state of one attempt of a query.
 pub struct Context<'a> {
     pub(crate) host: &'a mut dyn Host,
-    /// If set, a document that has changed since the view is returned with its new contents if it
-    /// still matches, and is left out otherwise. If not, it causes [`Error::Changed`].
-    pub accepts_changes: bool,
     /// Replaces the statistics of the view in scores.
     pub corpus: Option<Arc<Corpus>>,
     pub(crate) steps_left: usize,
@@ -54,15 +56,7 @@ impl<'a> Context<'a> {
     /// `bytes_max` limits the size of the rows that the query holds at a time.
     pub fn new(host: &'a mut dyn Host, bytes_max: usize) -> Self {
         let steps_left = Self::STEPS_PER_POLL;
-        Self {
-            host,
-            accepts_changes: false,
-            corpus: None,
-            steps_left,
-            bytes: 0,
-            reserved: 0,
-            bytes_max,
-        }
+        Self { host, corpus: None, steps_left, bytes: 0, reserved: 0, bytes_max }
     }
 
     /// Counts work, if possible before it is done.

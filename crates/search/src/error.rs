@@ -9,10 +9,6 @@ pub enum Error {
     /// The [`Host`](crate::Host) has stopped the query, and knows the reason.
     #[error("The query was interrupted")]
     Interrupted,
-    /// A document of the result differs from its version in the view. The query can be repeated on
-    /// a newer view.
-    #[error("A document has changed during the query")]
-    Changed,
 }
 
 /// Returns an [`Error::Invalid`] with a formatted message.

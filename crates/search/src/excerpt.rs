@@ -1,6 +1,6 @@
 //! Marks the words of a text that a query matches, and cuts out the passages around them.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 
 use tsubame_base::CompactSort;
@@ -43,6 +43,8 @@ pub(crate) struct Excerpter<'a> {
     highlight: Option<Highlight<'a>>,
     summary: Option<Summary<'a>>,
     exact: HashSet<&'a [u8], ahash::RandomState>,
+    /// The first byte of each stem in `exact`.
+    stem_initials: BTreeSet<u8>,
     patterns: Vec<&'a Pattern>,
 }
 
@@ -69,7 +71,12 @@ impl<'a> Excerpter<'a> {
                 other => patterns.push(other),
             }
         }
-        Some(Self { definition, highlight, summary, exact, patterns })
+        let stem_initials = exact
+            .iter()
+            .filter_map(|it| it.strip_prefix(&[text::STEM_MARK])?.first())
+            .copied()
+            .collect();
+        Some(Self { definition, highlight, summary, exact, stem_initials, patterns })
     }
 
     /// Returns the new value of a property, or `None` if it stays as it is.
@@ -102,8 +109,14 @@ impl<'a> Excerpter<'a> {
         for span in text::spans(text, language) {
             cx.charge(60 + steps * (1 + span.len() / 8))?;
             let word = lowercase(unescape(&text[span.clone()]));
+            // Stemming is slow. In English it keeps the first letter.
+            let may_match = language != Language::ENGLISH
+                || word.first().is_some_and(|it| self.stem_initials.contains(it));
             let stem = || {
-                is_stemmed.then(|| language.stem(&word)).flatten().map(|it| text::stem_term(&it))
+                (is_stemmed && may_match)
+                    .then(|| language.stem(&word))
+                    .flatten()
+                    .map(|it| text::stem_term(&it))
             };
             let sound = || is_phonetic.then(|| text::phonetic_term(&word)).flatten();
             let is_match = self.exact.contains(&*word)

@@ -36,8 +36,6 @@ pub(crate) struct Extracted<'a> {
     pub fields: Vec<Option<Values<'a>>>,
     pub score: f32,
     pub language: Language,
-    pub expires_at_ms: Option<u64>,
-    pub stale_at_ms: Option<u64>,
     /// Identifies all of the above. Its low bits are the length of `fields`.
     pub digest: u64,
 }
@@ -143,8 +141,6 @@ impl<'d> Extractor<'d> {
             fields,
             score: score.unwrap_or(definition.score) as f32,
             language: language.unwrap_or(definition.language),
-            expires_at_ms: source.expires_at_ms,
-            stale_at_ms: source.stale_at_ms,
             digest: 0,
         };
         document.digest = document.compute_digest();
@@ -274,12 +270,8 @@ impl<'a> Values<'a> {
 impl Extracted<'_> {
     fn compute_digest(&self) -> u64 {
         // A secret seed prevents a client from making two versions look the same.
-        let mut digest = crate::strings::hasher().hash_one((
-            self.score.to_bits(),
-            self.language.name(),
-            self.expires_at_ms,
-            self.stale_at_ms,
-        ));
+        let mut digest =
+            crate::strings::hasher().hash_one((self.score.to_bits(), self.language.name()));
         let mut mix = |bytes: &[u8]| digest = xxh3_64_with_seed(bytes, digest);
         for values in &self.fields {
             mix(&values

@@ -7,6 +7,7 @@
 
 mod aggregate;
 mod context;
+mod deadlines;
 mod definition;
 mod error;
 mod excerpt;
@@ -46,7 +47,7 @@ pub use extract::Failure;
 pub use graph::{LinkStep, Linked};
 pub use load::Projection;
 pub use merge::{Merge, Merged};
-pub use plan::{Plan, TagValues};
+pub use plan::{CorpusNeed, Plan, TagValues};
 pub use query::{Corpus, NodeProfile, Profile, Query, QueryOptions, Scorer};
 pub use search::{Hit, Page, Search, SortBy};
 pub use slots::Slots;

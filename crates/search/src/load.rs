@@ -159,8 +159,6 @@ impl View {
             let digest = self.digest(*address);
             if source.as_ref().is_some_and(|it| extractor.is_unchanged(key, it, digest)) {
                 continue;
-            } else if !cx.accepts_changes {
-                return Err(Error::Changed);
             }
             let alone = self.cleared().apply([(key, source.as_ref())], &mut drop);
             if !queries

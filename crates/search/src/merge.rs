@@ -1,13 +1,13 @@
 //! Merges adjacent segments, to keep their number logarithmic and to free deleted documents.
 //!
 //! A merge runs on copies of its inputs, while the index continues to change. Its result takes over
-//! the deletions that have happened meanwhile.
+//! the deletions and the changes of expiry times that have happened meanwhile.
 
 use std::sync::Arc;
 
 use crate::View;
 use crate::segment::Segment;
-use crate::view::Part;
+use crate::view::{Part, Times};
 
 /// The number of similar segments at which they are merged, and the most that one merge takes.
 const INPUTS_MIN: usize = 8;
@@ -43,7 +43,10 @@ impl Merge {
 
     pub fn run(self) -> Merged {
         let segment = Segment::combine(self.0.iter().map(|part| (&*part.segment, &*part.live)));
-        Merged { inputs: self.0, output: Part::new(segment) }
+        let mut times = Times::default();
+        let docs = self.0.iter().flat_map(|part| part.live.iter().map(|doc| (&part.times, doc)));
+        (0..).zip(docs).for_each(|(doc, from)| times.copy(doc, from));
+        Merged { inputs: self.0, output: Part::new(segment, times) }
     }
 
     fn contains(&self, part: &Part) -> bool {
@@ -73,11 +76,17 @@ impl View {
         for input in inputs {
             // A segment is dropped with its last document.
             let index = self.parts.iter().position(|it| Arc::ptr_eq(&it.segment, &input.segment));
+            let renumber = |doc| first + input.live.rank(doc) as u32 - 1;
             let deleted = match index.map(|index| self.parts.remove(index)) {
-                Some(current) => &*input.live - &*current.live,
+                Some(current) => {
+                    for doc in current.times.changed_since(&input.times) {
+                        output.times.copy(renumber(doc), (&current.times, doc));
+                    }
+                    &*input.live - &*current.live
+                }
                 None => (*input.live).clone(),
             };
-            deleted.iter().for_each(|doc| output.remove(first + input.live.rank(doc) as u32 - 1));
+            deleted.iter().for_each(|doc| output.remove(renumber(doc)));
             (place, first) = (place.or(index), first + input.live_count);
         }
         if let Some(place) = place.filter(|_| output.live_count > 0) {

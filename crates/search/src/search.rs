@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::collections::HashMap;
 use std::slice::from_ref;
 
 use serde::{Deserialize, Serialize};
@@ -9,13 +10,18 @@ use serde::{Deserialize, Serialize};
 use crate::error::{invalid, shown};
 use crate::excerpt::Excerpter;
 use crate::load::{Loader, load_all, lookup_steps};
+use crate::plan::is_deep_page;
 use crate::query::{Batch, Distance};
+use crate::segment::{Bitmap, Doc, Segment};
 use crate::value::compare_numbers;
 use crate::view::Address;
 use crate::{
-    Context, Definition, Error, FieldKind, Highlight, Language, Name, Plan, Projection, Query,
-    Scorer, Selection, Source, Summary, Value, View, wire,
+    Context, CorpusNeed, Definition, Error, FieldKind, Highlight, Language, Name, Plan, Projection,
+    Query, Scorer, Selection, Source, Summary, Value, View, wire,
 };
+
+/// How often a small page is ranked again, to replace documents that no longer match.
+const REFILLS_MAX: usize = 2;
 
 /// A request for a page of documents.
 #[derive(Debug)]
@@ -53,7 +59,7 @@ pub struct Page {
     best_score: f64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Hit {
     pub key: Name,
     pub score: f64,
@@ -103,6 +109,16 @@ impl Plan for Search<'_> {
         self.scorer().filter(|_| self.limit > 0).map(|_| &self.query)
     }
 
+    fn corpus_need(&self) -> CorpusNeed {
+        match self.scored_query() {
+            None => CorpusNeed::None,
+            Some(query) if !self.needs_scores && query.ranks_by_length(self.scorer) => {
+                CorpusNeed::Any
+            }
+            Some(_) => CorpusNeed::Measured,
+        }
+    }
+
     /// Also fails for an unknown sort property.
     fn run(&mut self, view: View, cx: &mut Context<'_>) -> Result<Page, Error> {
         self.page(view, cx).map(|page| self.normalize(page))
@@ -110,17 +126,42 @@ impl Plan for Search<'_> {
 
     /// Any of the first hits or of the nearest neighbors of a shard can be on the page.
     fn run_part(&mut self, view: View, cx: &mut Context<'_>) -> Result<Vec<u8>, Error> {
-        let nearest = self.query.nearest().filter(|_| self.limit > 0).map(|it| it.0);
+        let (is_deferred, nearest) =
+            (self.is_deferred(), self.query.nearest().filter(|_| self.limit > 0).map(|it| it.0));
         (self.offset, self.limit) = (0, nearest.unwrap_or(self.offset.saturating_add(self.limit)));
-        self.page(view, cx).map(|page| wire::encode(&page))
+        if !is_deferred {
+            return self.page(view, cx).map(|page| wire::encode(&page));
+        }
+        let (page, ranked) = self.rank(&view, cx)?;
+        let ranks = Vec::from_iter(
+            ranked.iter().map(|it| (view.key(it.address), it.score, it.key.to_value())),
+        );
+        let part = wire::encode(&(page, ranks));
+        cx.retain(part.len()).map(|()| part)
     }
 
-    fn combine(&mut self, parts: &[&[u8]], _: &mut Context<'_>) -> Result<Page, Error> {
+    fn read_part(&mut self, view: View, cx: &mut Context<'_>) -> Result<Vec<u8>, Error> {
+        (self.offset, self.limit, self.scorer) = (0, view.len() as usize, Scorer::DocScore);
+        self.page(view, cx).map(|page| wire::encode(&page.hits))
+    }
+
+    fn combine(&mut self, parts: &[&[u8]], cx: &mut Context<'_>) -> Result<Page, Error> {
         let mut page = Page::default();
-        for Page { total, hits, best_score } in wire::decode_all(parts)? {
+        for part in parts {
+            let (Page { total, hits, best_score }, ranks): (_, Vec<_>) = match self.is_deferred() {
+                true => wire::decode(part)?,
+                false => (wire::decode(part)?, Vec::new()),
+            };
             (page.total, page.best_score) =
                 (page.total.saturating_add(total), page.best_score.max(best_score));
+            cx.charge(20 * (hits.len() + ranks.len()))?;
             page.hits.extend(hits);
+            page.hits.extend(ranks.into_iter().map(|(key, score, sort_key)| Hit {
+                key,
+                score,
+                sort_key,
+                ..Hit::default()
+            }));
         }
         if let Some((count, _)) = self.query.nearest() {
             page.hits.sort_by(|a, b| compare_numbers(a.distance, b.distance));
@@ -134,11 +175,63 @@ impl Plan for Search<'_> {
             (Some(order), a, b) => reverse_if(order.is_descending, a.compare(b)),
         });
         page.hits = page.hits.into_iter().skip(self.offset).take(self.limit).collect();
+        if self.is_deferred() && !page.hits.is_empty() {
+            let mut found = HashMap::new();
+            for part in cx.host.look_up(page.hits.iter().map(|hit| hit.key.clone()).collect())? {
+                found.extend(
+                    wire::decode::<Vec<Hit>>(&part)?.into_iter().map(|it| (it.key.clone(), it)),
+                );
+            }
+            let complete = |hit: &Hit| Some(Hit { score: hit.score, ..found.remove(&hit.key)? });
+            page.hits = page.hits.iter().filter_map(complete).collect();
+        }
         Ok(self.normalize(page))
     }
 }
 
 impl Search<'_> {
+    /// Returns `true` if the shards first return only keys and ranks.
+    fn is_deferred(&self) -> bool {
+        is_deep_page(self.offset, self.limit)
+            && self.query.nearest().is_none()
+            && !self.needs_explanations
+    }
+
+    /// Returns sorted matches that include the best ones of a segment, if it has them in that order.
+    fn best_candidates(
+        &self,
+        order: Order<'_>,
+        segment: &Segment,
+        matches: &Bitmap,
+    ) -> Option<Vec<Doc>> {
+        let (count, match_count) = (self.offset.saturating_add(self.limit), matches.len() as usize);
+        // The walk is expected to take count * len / match_count steps.
+        if count.saturating_mul(2 * segment.len() as usize) > match_count * match_count {
+            return None;
+        }
+        let first = |all: &mut dyn Iterator<Item = Doc>| {
+            let found = Vec::from_iter(
+                all.take(match_count).filter(|it| matches.contains(*it)).take(count),
+            );
+            (found.len() == count).then_some(found)
+        };
+        let mut docs = match order {
+            Order::Score if self.query.ranks_by_length(self.scorer) => {
+                // If the scores are all equal, the earliest documents win.
+                [first(&mut segment.by_length.iter().copied())?, first(&mut matches.iter())?]
+                    .concat()
+            }
+            Order::Number(field) if self.scorer() != Some(Scorer::Bm25StdNorm) => {
+                let mut all = segment.column(field)?.by_number();
+                if self.sort_by?.is_descending { first(&mut all.rev())? } else { first(&mut all)? }
+            }
+            _ => return None,
+        };
+        docs.sort_unstable();
+        docs.dedup();
+        Some(docs)
+    }
+
     fn scorer(&self) -> Option<Scorer> {
         (self.needs_scores || self.sort_by.is_none()).then_some(self.scorer)
     }
@@ -149,17 +242,22 @@ impl Search<'_> {
     }
 
     fn page(&self, mut view: View, cx: &mut Context<'_>) -> Result<Page, Error> {
+        let mut refills = 0..if self.limit <= Context::FETCH_KEYS_MAX { REFILLS_MAX } else { 0 };
         loop {
             let mut outdated = Vec::new();
             let (page, ranked) = self.rank(&view, cx)?;
             let mut hits = self.read_hits(&view, &ranked, &mut outdated, cx)?;
-            if outdated.is_empty() {
+            if outdated.is_empty() || refills.next().is_none() {
+                outdated.sort_unstable();
                 if self.needs_explanations {
-                    let addresses = ranked.iter().map(|it| it.address);
+                    let addresses = ranked
+                        .iter()
+                        .map(|it| it.address)
+                        .filter(|it| outdated.binary_search(it).is_err());
                     let all = self.query.explain_scores(&view, self.scorer, addresses, cx)?;
                     hits.iter_mut().zip(all).for_each(|(hit, it)| hit.explanation = it);
                 }
-                return Ok(Page { hits, ..page });
+                return Ok(Page { hits, total: page.total - outdated.len() as u64, ..page });
             }
             // The next documents take the places of those that no longer match.
             cx.release(hits.iter().map(Hit::bytes).sum());
@@ -186,11 +284,11 @@ impl Search<'_> {
             let ties = || reverse_if(reverses_ties, a.address.cmp(&b.address));
             a.key.compare(&b.key, is_descending).then_with(ties)
         });
-        let (mut total, mut best_score) = (0, 0.0f64);
-        self.query.visit(view, self.scorer(), cx, &mut |batch, cx| {
+        let (mut outdated, mut best_score) = (0, 0.0f64);
+        let choose = &mut |segment: &_, matches: &_| self.best_candidates(order, segment, matches);
+        let total = self.query.visit(view, self.scorer(), cx, choose, &mut |batch, cx| {
             best_score = batch.scores.iter().copied().fold(best_score, f64::max);
             if matches!(order, Order::Score) {
-                total += batch.docs.len() as u64;
                 for (doc, score) in batch.docs.into_iter().zip(batch.scores) {
                     // Of equal scores, the earlier document wins.
                     if !best.threshold().is_some_and(|last| score <= last.score) {
@@ -200,13 +298,14 @@ impl Search<'_> {
                 }
                 return Ok(());
             }
+            outdated += batch.docs.len() as u64;
             self.visit_ranked(view, order, &batch, cx, |ranked| {
-                total += 1;
+                outdated -= 1;
                 best.push(ranked);
             })
         })?;
         let ranked = best.finish().into_iter().skip(self.offset).collect();
-        Ok((Page { total, hits: Vec::new(), best_score }, ranked))
+        Ok((Page { total: total - outdated, hits: Vec::new(), best_score }, ranked))
     }
 
     fn order(&self, definition: &Definition) -> Result<Order<'_>, Error> {
@@ -397,11 +496,7 @@ impl<'a> HitReader<'a> {
         }
         let nearest = self.search.query.nearest();
         let distance = nearest.and_then(|it| it.1.of(self.view, ranked.address)).unwrap_or(0.0);
-        let sort_key = match &ranked.key {
-            SortKey::Number(number) if self.search.sort_by.is_some() => Value::Number(*number),
-            SortKey::Text(text) => Value::text(text),
-            _ => Value::Null,
-        };
+        let sort_key = self.search.sort_by.map_or(Value::Null, |_| ranked.key.to_value());
         let payload =
             self.payload.as_ref().zip(source).and_then(|(it, source)| it.load(key, source));
         let (key, payload) = (key.into(), payload.unwrap_or_default());
@@ -422,6 +517,14 @@ impl Hit {
 }
 
 impl SortKey<'_> {
+    fn to_value(&self) -> Value {
+        match self {
+            Self::Number(number) => Value::Number(*number),
+            Self::Text(text) => Value::text(text),
+            Self::Missing => Value::Null,
+        }
+    }
+
     #[inline]
     fn compare(&self, other: &Self, is_descending: bool) -> Ordering {
         match (self, other) {

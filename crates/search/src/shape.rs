@@ -106,6 +106,19 @@ impl Shape {
         }
     }
 
+    /// Returns a box that touches that of every shape that [is near](Shape::is_near).
+    pub(crate) fn envelope(&self) -> rstar::AABB<[f64; 3]> {
+        let [lower, upper] = match self.bounds {
+            // A constant third coordinate would make a third of the splits of a tree useless.
+            Bounds::Flat(rect) => [rect.min(), rect.max()].map(|it| [it.x, it.y, it.x]),
+            Bounds::Spherical(center, radius) if (center[0] + radius).is_finite() => {
+                [-1.0, 1.0].map(|sign| center.map(|it| it + sign * (radius + 1e-6)))
+            }
+            Bounds::Spherical(..) => [[-1.0; 3], [1.0; 3]],
+        };
+        rstar::AABB::from_corners(lower, upper)
+    }
+
     /// Returns `false` if the shapes are certainly disjoint.
     pub(crate) fn is_near(&self, other: &Self) -> bool {
         match (self.bounds, other.bounds) {

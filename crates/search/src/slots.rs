@@ -1,7 +1,5 @@
 //! Restricts a view to the hash slots that a node of a cluster answers for.
 
-use std::sync::Arc;
-
 use crate::segment::{Bitmap, Doc, Segment, to_bitmap};
 use crate::{Context, Error, Name, View};
 
@@ -55,6 +53,21 @@ impl SlotIndex {
 }
 
 impl View {
+    /// Returns the view with only the documents of these keys.
+    ///
+    /// # Errors
+    ///
+    /// Only those of the host.
+    pub fn only(mut self, keys: &[Name], cx: &mut Context<'_>) -> Result<Self, Error> {
+        cx.charge(3 * keys.len() * self.parts.len())?;
+        let mut kept = vec![Bitmap::new(); self.parts.len()];
+        keys.iter()
+            .filter_map(|key| self.find(key))
+            .for_each(|it| _ = kept[it.part as usize].insert(it.doc));
+        self.parts.iter_mut().zip(kept).for_each(|(part, live)| part.keep(live));
+        Ok(self.without_graphs())
+    }
+
     /// Returns the view with only the documents of `slots`, and without those of `excluded`.
     ///
     /// # Errors
@@ -69,13 +82,13 @@ impl View {
         for part in &mut self.parts {
             let segment = part.segment.clone();
             let index = slots.index(&segment, cx)?;
+            if index.slots.is_subset(&slots.set) {
+                continue;
+            }
             let foreign = &index.slots - &slots.set;
             if 2 * foreign.len() > index.slots.len() {
-                let live = index.docs_of(&(&index.slots & &slots.set), cx)? & &*part.live;
-                part.length =
-                    live.iter().map(|doc| f64::from(segment.norms[doc as usize].length)).sum();
-                (part.live_count, part.live) = (live.len() as u32, Arc::new(live));
-            } else if !foreign.is_empty() {
+                part.keep(index.docs_of(&(&index.slots & &slots.set), cx)? & &*part.live);
+            } else {
                 (index.docs_of(&foreign, cx)? & &*part.live)
                     .iter()
                     .for_each(|doc| part.remove(doc));

@@ -9,9 +9,6 @@ use crate::query::Pattern;
 use crate::text::{is_derived, lowercase};
 use crate::{Context, Definition, Error, Name, Plan, Query, View, wire};
 
-/// A longer word gets no corrections.
-const WORD_BYTES_MAX: usize = 100;
-
 /// A set of words. A clone shares the memory of its original.
 pub type Dictionary = RedBlackTreeSetSync<Name>;
 
@@ -52,11 +49,10 @@ impl Plan for SpellCheck {
                 near.insert(word);
                 continue;
             }
+            let Some(pattern) = self.pattern(word) else { continue };
             for terms in view.parts.iter().map(|part| &part.segment.text) {
-                for name in
-                    (0..terms.len()).map(|term| terms.name(term)).filter(|it| !is_derived(it))
-                {
-                    if self.is_near(word, name, cx)? && near.insert(name) {
+                for name in pattern.expand(terms, cx)?.into_iter().map(|term| terms.name(term)) {
+                    if !is_derived(name) && near.insert(name) {
                         cx.retain(name.len() + 64)?;
                     }
                 }
@@ -80,9 +76,11 @@ impl Plan for SpellCheck {
             if counts.contains_key(word) || self.is_excluded(word, cx)? {
                 continue;
             }
-            let mut near = BTreeSet::new();
+            let (pattern, mut near) = (self.pattern(word), BTreeSet::new());
             for name in counts.keys().chain(self.included.iter().flatten()) {
-                if self.is_near(word, &lowercase((**name).into()), cx)? && near.insert(name) {
+                let Some(pattern) = &pattern else { break };
+                cx.charge(2 + name.len() * pattern.steps() / 8)?;
+                if pattern.matches(&lowercase((**name).into())) && near.insert(name) {
                     cx.retain(name.len() + 64)?;
                 }
             }
@@ -115,14 +113,8 @@ impl SpellCheck {
         Ok(false)
     }
 
-    fn is_near(&self, word: &[u8], name: &[u8], cx: &mut Context<'_>) -> Result<bool, Error> {
-        // An edit changes the length by at most one character.
-        let width = if word.is_ascii() && name.is_ascii() { 1 } else { 4 };
-        if word.len() > WORD_BYTES_MAX || word.len().abs_diff(name.len()) > width * self.distance {
-            return cx.charge(2).map(|()| false);
-        }
-        cx.charge(10 + word.len() * name.len() / 2)?;
-        let texts = str::from_utf8(word).ok().zip(str::from_utf8(name).ok());
-        Ok(texts.is_some_and(|(word, name)| strsim::levenshtein(word, name) <= self.distance))
+    /// Returns `None` for a word that is too long for corrections.
+    fn pattern(&self, word: &[u8]) -> Option<Pattern> {
+        Pattern::fuzzy(word.into(), self.distance).ok()
     }
 }

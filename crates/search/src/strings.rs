@@ -1,9 +1,11 @@
 //! A list of byte strings in one allocation.
 
 use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use hashbrown::HashTable;
+use memchr::memmem::Finder;
 use tsubame_base::sys::size_class;
 
 /// Holds less than 4 GiB. A string takes four bytes besides its contents.
@@ -43,6 +45,11 @@ impl Strings {
         self.push_with(|out| out.extend_from_slice(string))
     }
 
+    /// Like [`Strings::push`], but returns `None` if the list is full.
+    pub(crate) fn try_push(&mut self, string: &[u8]) -> Option<u32> {
+        u32::try_from(self.bytes.len() + string.len()).is_ok().then(|| self.push(string))
+    }
+
     /// Like [`Strings::push`], for the bytes that `append` adds.
     #[inline]
     pub(crate) fn push_with(&mut self, append: impl FnOnce(&mut Vec<u8>)) -> u32 {
@@ -59,6 +66,23 @@ impl Strings {
             if is_before(self.get(middle)) { low = middle + 1 } else { high = middle }
         }
         low
+    }
+
+    /// Returns the size of some adjacent strings.
+    pub(crate) fn bytes_in(&self, range: &Range<u32>) -> usize {
+        self.start(range.end) - self.start(range.start)
+    }
+
+    /// Appends the indexes in `range` of the strings that contain a text, which must not be empty.
+    pub(crate) fn find_all(&self, mut range: Range<u32>, text: &Finder<'_>, out: &mut Vec<u32>) {
+        let end = self.start(range.end);
+        while let Some(offset) = text.find(&self.bytes[self.start(range.start)..end]) {
+            let at = self.start(range.start) + offset;
+            let ends = &self.ends[range.start as usize..range.end as usize];
+            let index = range.start + ends.partition_point(|end| *end as usize <= at) as u32;
+            out.extend((at + text.needle().len() <= self.start(index + 1)).then_some(index));
+            range.start = index + 1;
+        }
     }
 
     pub(crate) fn shrink_to_fit(&mut self) {

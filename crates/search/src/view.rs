@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::deadlines::Deadlines;
 use crate::extract::{Extracted, Extractor};
 use crate::graph::FieldGraph;
 use crate::segment::{Bitmap, Doc, Segment, SegmentBuilder, hash_key};
@@ -31,6 +32,30 @@ pub(crate) struct Part {
     pub live_count: u32,
     /// The sum of the lengths of the live documents.
     pub length: f64,
+    pub times: Times,
+}
+
+/// [`Source::expires_at_ms`] and [`Source::stale_at_ms`] of the documents of a segment.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Times {
+    expiry: Deadlines,
+    stale: Deadlines,
+}
+
+impl Times {
+    fn set(&mut self, doc: Doc, source: Option<&Source>) {
+        self.expiry.set(doc, source.and_then(|it| it.expires_at_ms));
+        self.stale.set(doc, source.and_then(|it| it.stale_at_ms));
+    }
+
+    pub(crate) fn copy(&mut self, doc: Doc, (other, from): (&Self, Doc)) {
+        self.expiry.set(doc, other.expiry.get(from));
+        self.stale.set(doc, other.stale.get(from));
+    }
+
+    pub(crate) fn changed_since<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = Doc> {
+        self.expiry.changed_since(&old.expiry).chain(self.stale.changed_since(&old.stale))
+    }
 }
 
 /// Keeps the memory of a segment allocated.
@@ -102,10 +127,10 @@ impl Statistics {
 }
 
 impl Part {
-    pub(crate) fn new(segment: Segment) -> Self {
+    pub(crate) fn new(segment: Segment, times: Times) -> Self {
         let length = segment.norms.iter().map(|it| f64::from(it.length)).sum();
         let (live, live_count) = (segment.all().into(), segment.len());
-        Self { segment: segment.into(), live, live_count, length }
+        Self { segment: segment.into(), live, live_count, length, times }
     }
 
     pub(crate) fn remove(&mut self, doc: Doc) {
@@ -115,10 +140,20 @@ impl Part {
         }
     }
 
+    /// Keeps only some of the live documents.
+    pub(crate) fn keep(&mut self, live: Bitmap) {
+        self.length =
+            live.iter().map(|doc| f64::from(self.segment.norms[doc as usize].length)).sum();
+        (self.live_count, self.live) = (live.len() as u32, Arc::new(live));
+    }
+
+    fn bytes(&self) -> usize {
+        self.segment.bytes + self.times.expiry.heap_bytes() + self.times.stale.heap_bytes()
+    }
+
     /// Returns the approximate size without the deleted documents.
     pub(crate) fn live_bytes(&self) -> usize {
-        (self.segment.bytes as u64 * u64::from(self.live_count) / u64::from(self.segment.len()))
-            as usize
+        (self.bytes() as u64 * u64::from(self.live_count) / u64::from(self.segment.len())) as usize
     }
 }
 
@@ -149,7 +184,7 @@ impl View {
     }
 
     /// Replaces the documents of some keys. `None` removes one, and the last change of a key wins.
-    /// A document whose indexed values are unchanged keeps its place.
+    /// A document whose indexed values are unchanged keeps its place, whatever its expiry time.
     ///
     /// A document that cannot be indexed is removed, and reported to `on_failure`.
     pub fn apply<'a>(
@@ -166,25 +201,30 @@ impl View {
         }
         let definition = self.definition.clone();
         let (extractor, mut builder) = (Extractor::new(&definition), None);
+        let finish = |(it, times): (SegmentBuilder<'_>, _)| Some(Part::new(it.finish()?, times));
         let mut built = Vec::new();
         for (key, source) in changes {
             let extracted = source.map_or(Ok(None), |source| extractor.extract(key, source));
             let mut document = extracted.map_err(&mut *on_failure).ok().flatten();
             if let Some(old) = self.find(key) {
-                if document.as_ref().is_some_and(|new| new.digest == self.digest(old)) {
+                let is_same = document.as_ref().is_some_and(|new| new.digest == self.digest(old));
+                self.parts[old.part as usize].times.set(old.doc, source.filter(|_| is_same));
+                if is_same {
                     continue;
                 }
                 self.pass_on_vectors(old, document.as_mut());
                 self.remove(old);
             }
             let Some(document) = document else { continue };
-            builder.get_or_insert_with(|| SegmentBuilder::new(&definition)).add(key, &document);
-            let full = builder.take_if(|it| it.input_bytes >= BATCH_BYTES_MAX);
-            built.extend(full.and_then(SegmentBuilder::finish));
+            let (segment, times) =
+                builder.get_or_insert_with(|| (SegmentBuilder::new(&definition), Times::default()));
+            times.set(segment.add(key, &document), source);
+            built
+                .extend(builder.take_if(|it| it.0.input_bytes >= BATCH_BYTES_MAX).and_then(finish));
         }
-        built.extend(builder.and_then(SegmentBuilder::finish));
+        built.extend(builder.and_then(finish));
         self.parts.retain(|part| part.live_count > 0);
-        self.parts.extend(built.into_iter().map(Part::new));
+        self.parts.extend(built);
         self
     }
 
@@ -195,16 +235,10 @@ impl View {
     ///
     /// Only those of the host.
     pub fn without_expired(mut self, now_ms: u64, cx: &mut Context<'_>) -> Result<Self, Error> {
-        for part in self.parts.iter_mut().filter(|part| !part.segment.expiries.is_empty()) {
-            let segment = part.segment.clone();
-            let expired =
-                &segment.expiries[..segment.expiries.partition_point(|it| it.0 <= now_ms)];
+        for part in &mut self.parts {
+            let expired = Vec::from_iter(part.times.expiry.due(now_ms));
             cx.charge(expired.len())?;
-            for (_, doc) in expired {
-                if part.live.contains(*doc) {
-                    part.remove(*doc);
-                }
-            }
+            expired.into_iter().for_each(|doc| part.remove(doc));
         }
         let stale: Vec<Name> = self.stale_keys(now_ms).map(Name::from).collect();
         for names in stale.chunks(Context::FETCH_KEYS_MAX) {
@@ -219,8 +253,8 @@ impl View {
     /// Returns the keys of the hashes that have lost an indexed field to expiry by this time.
     pub fn stale_keys(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
         self.parts.iter().flat_map(move |part| {
-            let outdated = part.segment.stale_times.iter().take_while(move |it| it.0 <= now_ms);
-            outdated.filter(|it| part.live.contains(it.1)).map(|it| part.segment.keys.get(it.1))
+            let outdated = part.times.stale.due(now_ms).filter(|doc| part.live.contains(*doc));
+            outdated.map(|doc| part.segment.keys.get(doc))
         })
     }
 
@@ -240,13 +274,13 @@ impl View {
 
     pub fn heap_bytes(&self) -> usize {
         let graphs = self.graphs.iter().map(|graph| graph.linked.index.heap_bytes());
-        self.parts.iter().map(|part| part.segment.bytes).chain(graphs).sum()
+        self.parts.iter().map(|part| part.bytes()).chain(graphs).sum()
     }
 
     /// Returns the approximate part of [`View::heap_bytes`] that background work is going to free.
     pub fn deleted_bytes(&self) -> usize {
         let graphs = self.graphs.iter().map(FieldGraph::deleted_bytes);
-        self.parts.iter().map(|part| part.segment.bytes - part.live_bytes()).chain(graphs).sum()
+        self.parts.iter().map(|part| part.bytes() - part.live_bytes()).chain(graphs).sum()
     }
 
     /// Returns the rest of [`View::heap_bytes`].

@@ -10,7 +10,7 @@ use tsubame_storage::keyspace::Keyspace;
 use super::{cluster, has_keys, keys_in_slot, range_arg, slot_arg};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, PendingReply,
-    Run, WaitReason, WaitTarget, search,
+    Run, WaitReason, WaitTarget,
 };
 use crate::migration::ask_node;
 use crate::server::Server;

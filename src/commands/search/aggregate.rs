@@ -90,10 +90,15 @@ pub(super) fn aggregate(
     let index =
         attempt.open_within(args, options.as_ref().ok().and_then(|it| it.common.timeout_ms))?;
     let Options { mut common, steps, has_scores, cursor } = options?;
-    cursor.as_ref().map_or(Ok(()), |_| check_cursor_allowed(attempt))?;
+    cursor.as_ref().map_or(Ok(()), |_| prepare_cursor(attempt))?;
+    let rows_max = attempt.server.config.search_max_aggregate_results.get();
+    if steps.iter().any(|it| matches!(it, Step::Limit { count, .. } if *count as u64 > rows_max)) {
+        return Err(error(format_args!("LIMIT exceeds maximum of {rows_max}")));
+    }
     let query = common.finish(attempt, &index, (args.at(2), reply.is_resp3()))?;
     let mode = (has_scores.then_some(common.scorer), common.has_all_matches);
     let mut pipeline = Aggregation::new(&index.definition(), query, steps, mode)?;
+    pipeline.has_cursor = cursor.is_some();
     let count = cursor.as_ref().map_or(usize::MAX, |cursor| cursor.count);
     let Some(()) = attempt.execute((&index, args), &mut pipeline, reply)? else { return Ok(()) };
     let rows = attempt.resume(|cx| pipeline.read(count, cx))?;
@@ -104,6 +109,7 @@ pub(super) fn aggregate(
     };
     let (total, mut id) = (pipeline.total(), 0);
     if rows.len() == count {
+        (cursor.timeout_ms, cursor.query) = (attempt.timeout_ms, attempt.cluster_query.take());
         cursor.keep(pipeline, attempt.source.take().and_then(|source| source.1));
         id = open_cursor(attempt, &index, cursor)?;
     }
@@ -124,7 +130,7 @@ pub(super) fn parse_query(
 /// Returns the ID of the cursor.
 pub(super) fn open_cursor(
     attempt: &Attempt<'_>,
-    index: &Index,
+    index: &Arc<Index>,
     cursor: Cursor,
 ) -> Result<u64, CommandError> {
     index.close_idle_cursors();
@@ -138,11 +144,14 @@ pub(super) fn open_cursor(
     let id = ids.find(|id| !cursors.contains_key(id)).expect("the sequence is endless");
     cursors.insert(id, cursor);
     drop(cursors);
+    attempt.server.search.indexer.schedule(index);
     wake_indexer(attempt.server);
     Ok(id)
 }
 
-pub(super) fn check_cursor_allowed(attempt: &Attempt<'_>) -> CommandResult {
+/// Fails if the query cannot have a cursor.
+pub(super) fn prepare_cursor(attempt: &mut Attempt<'_>) -> CommandResult {
+    attempt.accepts_changes = true;
     if attempt.is_profiled {
         return Err(error("FT.PROFILE does not support cursor"));
     } else if attempt.is_transaction() {
@@ -192,6 +201,7 @@ fn read_cursor(
     attempt.leave_worker()?;
     let taken = index.cursors.lock().get_mut(&id).and_then(|cursor| {
         cursor.count = count.filter(|count| *count > 0).unwrap_or(cursor.count);
+        (attempt.timeout_ms, attempt.cluster_query) = (cursor.timeout_ms, cursor.query.clone());
         Some((cursor.pipeline.take()?, cursor.count, cursor.bytes))
     });
     let ((mut pipeline, snapshot), count, bytes) = taken.ok_or_else(cursor_not_found)?;

@@ -10,10 +10,9 @@ use std::time::{Duration, Instant};
 
 use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, RespVersion};
-use tsubame_base::shard::{LockTarget, ShardSet};
 use tsubame_base::sys::{TemporaryMemory, unix_ms};
-use tsubame_search::{Context, Error, Fetched, Host, KeyType, Name, Plan, Selection, View};
-use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace};
+use tsubame_search::{Context, Error, Fetched, Host, Name, Plan, Selection, View};
+use tsubame_storage::keyspace::{DatabaseReset, Keyspace};
 
 use super::shards::{Role, ShardRequest};
 use super::{check_access, error, sync};
@@ -21,18 +20,22 @@ use crate::commands::{
     CommandError, CommandResult, Completion, LockProvider, LockScope, ManualCx, Outcome,
     PendingReply, Stop, WaitReason,
 };
-use crate::dispatch::{Pool, flushed_slots, on_worker, spawn_on_pool, wake_indexer};
+use crate::dispatch::{Pool, flushed_slots, spawn_on_pool, wake_indexer};
 use crate::server::Server;
-use crate::server::search::{Catalog, Index, Snapshot, Stored, query_bytes_max, read_sources};
+use crate::server::search::{
+    Catalog, ClusterQuery, Index, Loads, QuerySettings, ReadGuard, Snapshot, query_bytes_max,
+};
 
 /// A request whose parsing could delay other clients goes to the pool at once.
 const WORKER_REQUEST_BYTES_MAX: usize = 32 << 10;
 
-/// The most bytes of documents that one read on a worker copies.
-const WORKER_FETCH_BYTES_MAX: usize = 1 << 20;
+/// The number of attempts that may lose a document to a writer on a worker, and on the pool.
+const WORKER_LOSSES_MAX: u32 = 2;
+const LOSSES_MAX: u32 = 20;
 
-/// The number of attempts after which a query accepts documents that have changed meanwhile.
-const EXACT_ATTEMPTS: usize = 3;
+/// A write that is running when a reader registers has made no copy for it. After repeated losses,
+/// a query gives such writes time to end. That time doubles up to this limit.
+const GRACE_MAX: Duration = Duration::from_secs(1);
 
 /// A query waits for a scan until that has run for this long, and fails from then on.
 const SCAN_WAIT: Duration = Duration::from_secs(5);
@@ -45,26 +48,34 @@ pub(super) type Handler = fn(&mut Attempt<'_>, &Args<'_>, &mut Reply<'_>) -> Com
 pub(super) struct Attempt<'a> {
     pub server: &'a Arc<Server>,
     user: Option<&'a Arc<Account>>,
-    place: Place<'a>,
+    pub place: Place<'a>,
     pub role: Role,
     /// In Unix milliseconds.
-    now_ms: u64,
+    pub now_ms: u64,
     started_at: Instant,
     /// Replaces `search-timeout`. 0 means no limit.
     pub timeout_ms: Option<u64>,
-    /// See [`Context::accepts_changes`].
+    /// The query is not repeated if it has loaded a document that is newer than its view.
     pub accepts_changes: bool,
+    /// It has loaded such a document.
+    pub has_changes: bool,
+    /// The number of earlier attempts that have.
+    losses: u32,
+    pub loads: Loads,
+    pub reading: Option<ReadGuard<'a>>,
+    /// What a coordinator has sent to the shards.
+    pub cluster_query: Option<Arc<ClusterQuery>>,
     /// The query is that of `FT.PROFILE`.
     pub is_profiled: bool,
     /// The view that documents are compared with, unless this is a transaction.
     pub source: Option<(Arc<Index>, Option<Arc<Snapshot>>)>,
     /// The reason for [`Error::Interrupted`].
-    stop: Option<CommandError>,
+    pub stop: Option<CommandError>,
     /// Covers the rows of the query.
     memory: TemporaryMemory,
 }
 
-enum Place<'a> {
+pub(super) enum Place<'a> {
     Worker(&'a mut dyn LockProvider),
     Transaction(&'a mut dyn LockProvider),
     Pool(&'a Completion),
@@ -169,6 +180,11 @@ impl<'a> Attempt<'a> {
             started_at: Instant::now(),
             timeout_ms,
             accepts_changes,
+            has_changes: false,
+            losses: 0,
+            loads: Loads::default(),
+            reading: None,
+            cluster_query: None,
             is_profiled: false,
             source,
             stop,
@@ -185,7 +201,7 @@ impl<'a> Attempt<'a> {
         Self { role: Role::Shard(request.into()), started_at: self.started_at, ..attempt }
     }
 
-    /// Calls the handler until no document changes under it. Returns its reply.
+    /// Calls the handler until it has seen one state of the documents. Returns its reply.
     pub(super) fn repeat(
         mut self,
         handler: Handler,
@@ -193,16 +209,40 @@ impl<'a> Attempt<'a> {
         version: RespVersion,
     ) -> Result<Vec<u8>, CommandError> {
         let mut out = Vec::new();
-        for attempt in 1.. {
+        loop {
             match handler(&mut self, args, &mut Reply::new(&mut out, version)) {
-                Err(CommandError::Stop(Stop::Conflict)) => out.clear(),
+                Ok(()) if !self.has_changes || self.accepts_changes || self.loads.is_large() => {
+                    return Ok(out);
+                }
+                Ok(()) | Err(CommandError::Stop(Stop::Conflict)) => out.clear(),
                 Err(error) => return Err(error),
-                Ok(()) => break,
+            }
+            self.losses += u32::from(std::mem::take(&mut self.has_changes));
+            if self.losses == LOSSES_MAX {
+                return Err(error(
+                    "TRYAGAIN The documents change too fast. Request fewer rows or fields",
+                ));
+            } else if self.losses >= WORKER_LOSSES_MAX {
+                self.check_wanted()?;
             }
             self.now_ms = self.now_ms.max(unix_ms());
-            self.accepts_changes = attempt >= EXACT_ATTEMPTS;
         }
-        Ok(out)
+    }
+
+    /// Fails after a timeout or a cancellation, and on a worker.
+    pub(super) fn check_wanted(&mut self) -> CommandResult {
+        self.poll().map_err(|error| self.convert(error))
+    }
+
+    pub(super) fn settings(&self) -> QuerySettings {
+        let config = &self.server.config;
+        match &self.role {
+            Role::Shard(request) => request.settings,
+            _ => QuerySettings {
+                dialect: config.search_default_dialect.get() as u8,
+                affix_bytes_min: config.search_min_prefix.get() as usize,
+            },
+        }
     }
 
     /// Fails on a worker, for work that cannot be repeated if it turns out to be long.
@@ -307,6 +347,8 @@ impl<'a> Attempt<'a> {
         let may_wait = || index.scan_progress().is_some_and(|it| it.elapsed < patience);
         while !is_complete() {
             match self.place {
+                // A parked client has no timer.
+                Place::Worker(_) if self.timeout() < patience => return Err(Stop::Offload.into()),
                 Place::Worker(_) => {
                     // The indexer reads this after each step of the scan.
                     self.server.search.indexer.has_waiters.store(true, Ordering::SeqCst);
@@ -318,7 +360,7 @@ impl<'a> Attempt<'a> {
                     };
                 }
                 Place::Pool(_) if may_wait() && !index.is_retired() => {
-                    self.poll().map_err(|error| self.convert(error))?;
+                    self.check_wanted()?;
                     std::thread::sleep(Duration::from_millis(5));
                 }
                 _ => return Ok(is_complete()),
@@ -329,11 +371,27 @@ impl<'a> Attempt<'a> {
 
     /// Returns a view with every committed change. It may lack existing keys during a scan.
     pub(super) fn snapshot(&mut self, index: &Index) -> Result<Arc<Snapshot>, CommandError> {
-        let (search, store) = (&self.server.search, &self.server.engine.store);
-        match self.place {
-            Place::Worker(_) => Ok(index.try_refresh(search, store).ok_or(Stop::Offload)?),
-            _ => Ok(index.refresh(search, store)),
+        let (server, reader) = (self.server, self.reading.as_ref().map(|it| &*it.reader));
+        let may_block = !matches!(self.place, Place::Worker(_));
+        Ok(index
+            .refresh_for(reader, (&server.search, &server.engine.store), may_block)
+            .ok_or(Stop::Offload)?)
+    }
+
+    /// Registers the reader for the next view.
+    fn start_reading(&mut self, index: &Arc<Index>) -> CommandResult {
+        let (server, expected) = (self.server, std::mem::take(&mut self.loads));
+        let source = (index, &server.engine.store);
+        self.reading =
+            Some(server.search.start_reading(source, expected, self.now_ms, self.bytes_max()));
+        if self.losses >= WORKER_LOSSES_MAX {
+            let end = Instant::now() + GRACE_MAX.min(Duration::from_micros(100 << self.losses));
+            while let Some(rest) = end.checked_duration_since(Instant::now()) {
+                self.check_wanted()?;
+                std::thread::sleep(rest.min(Duration::from_millis(10)));
+            }
         }
+        Ok(())
     }
 
     /// Runs the plan of a command on every acknowledged write, in a cluster on those of all shards.
@@ -352,7 +410,7 @@ impl<'a> Attempt<'a> {
             }
             Role::Shard(_) => self.answer((index, field_count), plan, reply).map(|()| None),
             Role::Coordinator { .. } => {
-                let parts = self.gather((index, args), plan.scored_query().is_some())?;
+                let parts = self.gather((index, args), plan.corpus_need())?;
                 self.resume(|cx| plan.combine(&Vec::from_iter(parts.iter().map(|it| &**it)), cx))
                     .map(Some)
             }
@@ -373,6 +431,7 @@ impl<'a> Attempt<'a> {
                 |ks: &Keyspace<'_>| server.search.private_view(index, ks, field_count, false);
             locks.with_locks(LockScope::All, &mut |ks| view = private_view(ks))?;
         } else if self.wait_for_scan(index, field_count, SCAN_WAIT)? {
+            self.start_reading(index)?;
             let current = snapshot.insert(self.snapshot(index)?);
             view = current.read_error.clone().map_or_else(|| Ok(Some(current.view.clone())), Err);
         }
@@ -381,6 +440,10 @@ impl<'a> Attempt<'a> {
         }
         let view = view?.ok_or_else(|| building_error(server, index))?;
         self.source = Some((index.clone(), snapshot));
+        if matches!(self.place, Place::Pool(_)) {
+            // The query may have waited for a thread or for the indexer.
+            self.check_wanted()?;
+        }
         self.resume(|cx| view.without_expired(now_ms, cx))
     }
 
@@ -389,16 +452,13 @@ impl<'a> Attempt<'a> {
         &mut self,
         query: impl FnOnce(&mut Context<'_>) -> Result<R, Error>,
     ) -> Result<R, CommandError> {
-        let (accepts_changes, bytes_max) = (self.accepts_changes, self.bytes_max());
-        let mut cx = Context::new(self, bytes_max);
-        cx.accepts_changes = accepts_changes;
-        query(&mut cx).map_err(|error| self.convert(error))
+        let bytes_max = self.bytes_max();
+        query(&mut Context::new(self, bytes_max)).map_err(|error| self.convert(error))
     }
 
     pub(super) fn convert(&mut self, error: Error) -> CommandError {
         match error {
             Error::Interrupted => self.stop.take().expect("the host has stored the reason"),
-            Error::Changed => Stop::Conflict.into(),
             error => error.into(),
         }
     }
@@ -436,44 +496,9 @@ impl<'a> Attempt<'a> {
         let flushed = || self.server.search.flushed_catalog(flushed_slots(self.server)).into();
         Ok((reset == Some(DatabaseReset::Flushed)).then(flushed))
     }
-
-    /// Copies documents under the latches of their shards.
-    fn copy(&mut self, request: CopyRequest) -> Result<Copies, CommandError> {
-        let (server, mut result) = (self.server, Err(Stop::Offload));
-        let shards = request.shards(server);
-        match &mut self.place {
-            Place::Transaction(locks) => {
-                locks.with_locks(LockScope::All, &mut |ks| result = request.copy(server, ks))?;
-                Ok(result?)
-            }
-            Place::Worker(locks) => {
-                let request = CopyRequest { bytes_max: WORKER_FETCH_BYTES_MAX, ..request };
-                // Whatever stops this, the pool can wait for it.
-                _ = locks.with_locks(LockScope::Shards(&shards), &mut |ks| {
-                    result = request.copy(server, ks)
-                });
-                let is_resident =
-                    |it: &Copies| it.0.iter().all(|it| !matches!(it, Stored::Cold(_)));
-                Ok(result.ok().filter(is_resident).ok_or(Stop::Offload)?)
-            }
-            Place::Pool(_) => {
-                let ticket = on_worker(server, move |executor| {
-                    let server = executor.server.clone();
-                    match executor
-                        .with_shards(&shards, |it| request.copy(&server, &mut it.keyspace(0)))?
-                    {
-                        Err(Stop::Reject(error)) => Ok(Err(*error)),
-                        result => result.map(Ok),
-                    }
-                });
-                let result = ticket.wait_while(|| self.poll().is_ok());
-                result.unwrap_or_else(|| Err(self.stop.take().unwrap_or_else(cancelled)))
-            }
-        }
-    }
 }
 
-fn cancelled() -> CommandError {
+pub(super) fn cancelled() -> CommandError {
     CommandError::err("the query was cancelled")
 }
 
@@ -497,80 +522,10 @@ impl Host for Attempt<'_> {
     }
 
     fn fetch(&mut self, keys: &[&[u8]], selection: &Selection) -> Result<Fetched, Error> {
-        let (index, snapshot) = self.source.clone().expect("a query has an index");
-        let definition =
-            snapshot.as_ref().map_or_else(|| index.definition(), |it| it.view.definition().clone());
-        let (key_type, now_ms, server) = (definition.key_type, self.now_ms, self.server);
-        let selections = [selection.clone(), selection.union(definition.selection())];
-        let request = CopyRequest {
-            names: keys.iter().copied().map(Name::from).collect(),
-            key_type,
-            selections: selections.clone(),
-            index,
-            snapshot,
-            now_ms,
-            bytes_max: self.bytes_max(),
-        };
-        let fetched = self.copy(request).and_then(|(copies, is_view_current)| {
-            let wanted = (key_type, &selections[usize::from(!is_view_current)]);
-            let sources =
-                read_sources((&server.search, &server.engine.store), copies, wanted, now_ms)?;
-            Ok(Fetched { sources, is_view_current })
-        });
-        fetched.map_err(|error| self.interrupt(error))
-    }
-}
-
-/// The copies of some documents, and whether the view is still current.
-type Copies = (Vec<Stored>, bool);
-
-struct CopyRequest {
-    names: Vec<Name>,
-    key_type: KeyType,
-    /// The fields to copy if the view is current, and if it is not.
-    selections: [Selection; 2],
-    index: Arc<Index>,
-    /// `None` for the view of a transaction, which is always current.
-    snapshot: Option<Arc<Snapshot>>,
-    now_ms: u64,
-    bytes_max: usize,
-}
-
-impl CopyRequest {
-    fn shards(&self, server: &Server) -> ShardSet {
-        let mut set = ShardSet::EMPTY;
-        let slots = self.names.iter().map(|name| tsubame_storage::keyspace::key_slot(name));
-        slots.for_each(|slot| set.insert(server.engine.store.shards.of_slot(slot)));
-        set
+        self.fetch_documents(keys, selection).map_err(|error| self.interrupt(error))
     }
 
-    fn copy(&self, server: &Server, ks: &mut Keyspace<'_>) -> Result<Copies, Stop> {
-        let keys: Vec<Key<'_>> = self.names.iter().map(|name| Key::new(name)).collect();
-        let locked = keys.iter().filter(|key| ks.is_in_other_transaction(key.id()));
-        let hashes: Vec<u64> = locked.map(|key| key.hash).collect();
-        if !hashes.is_empty() {
-            return Err(
-                LockTarget::Keys { hashes: hashes.into_iter().collect(), is_long: false }.into()
-            );
-        }
-        let is_current = self.snapshot.as_ref().is_none_or(|it| self.index.is_current(it));
-        let (mut copies, mut bytes) = (Vec::with_capacity(keys.len()), 0);
-        ks.now_ms = self.now_ms;
-        for key in &keys {
-            let stored = server.search.copy(
-                ks,
-                key,
-                (self.key_type, &self.selections[usize::from(!is_current)]),
-            );
-            bytes += stored.bytes();
-            if bytes > self.bytes_max {
-                return Err(Stop::reject(error(format_args!(
-                    "The query needs more than {} bytes of memory. Request fewer rows or fields",
-                    self.bytes_max
-                ))));
-            }
-            copies.push(stored);
-        }
-        Ok((copies, is_current))
+    fn look_up(&mut self, keys: Vec<Name>) -> Result<Vec<Name>, Error> {
+        self.gather_documents(keys).map_err(|error| self.interrupt(error))
     }
 }

@@ -37,7 +37,19 @@ const OPTIONS: [(&str, &str); 9] = [
 fn config(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let is_named = |option: &&(&str, &str)| args.at(2).eq_ignore_ascii_case(option.0.as_bytes());
     if args.is(1, "set") && args.len() == 4 {
-        let (_, name) = OPTIONS.iter().find(is_named).ok_or_else(|| error("Invalid option"))?;
+        let (option, name) =
+            OPTIONS.iter().find(is_named).ok_or_else(|| error("Invalid option"))?;
+        let refusal = match *name {
+            "search-max-prefix-expansions" => Some("a pattern always matches all its words"),
+            "search-on-timeout" if !args.is(3, "fail") => {
+                Some("a query that times out always fails")
+            }
+            "search-workers" => Some("the number of query threads follows the setting threads"),
+            _ => None,
+        };
+        if let Some(reason) = refusal {
+            return Err(CommandError::text(format!("{option} cannot be changed: {reason}")));
+        }
         // The limits were disabled with -1.
         let is_unlimited = args.at(3) == b"-1" && name.ends_with("-results");
         let value = if is_unlimited { b"9223372036854775807" } else { args.at(3) };

@@ -202,6 +202,9 @@ pub(super) fn change(
     }
     let (server, db, version) = (cx.server.clone(), cx.db, cx.reply.version());
     let origin = if cx.is_replay { Origin::Replay } else { Origin::Client(cx.user.clone()) };
+    // `rdb-skip-module-aux` leaves out the indexes of Redis, whose stream can still change them.
+    let is_replay = cx.is_replay;
+    let is_ignored = move |text: &str| is_ignored(text) || is_replay && is_missing_name(text);
     let encode = move |result: Result<Option<usize>, CommandError>| {
         let mut out = Vec::new();
         match result {
@@ -221,6 +224,11 @@ pub(super) fn change(
     start_on_pool(cx, Pool::Coordinator, move |_| {
         encode(change_everywhere(&server, (origin, db, args), edit))
     })
+}
+
+fn is_missing_name(error: &str) -> bool {
+    let missing = [CatalogError::NoIndex, CatalogError::NoAliasTarget, CatalogError::NoAlias];
+    missing.iter().any(|it| it.to_string().eq_ignore_ascii_case(error))
 }
 
 /// Deletes a `TEMPORARY` index with its documents, unless it has just been used. Blocks.

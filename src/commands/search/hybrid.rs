@@ -7,7 +7,7 @@ use std::time::Instant;
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_search::{Aggregation, Fusion, Hybrid, Query, Step, Words};
 
-use super::aggregate::{check_cursor_allowed, open_cursor, parse_cursor, parse_step};
+use super::aggregate::{open_cursor, parse_cursor, parse_step, prepare_cursor};
 use super::attempt::{self, Attempt, TIMEOUT_MESSAGE};
 use super::options::{CommonOptions, parse_scorer, without_sigil};
 use super::query::{LIMIT, OTHERS, PARAMS, QUERY};
@@ -124,7 +124,7 @@ fn open_cursors(
     (index, args): (&Arc<Index>, &Args<'_>),
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    check_cursor_allowed(attempt)?;
+    prepare_cursor(attempt)?;
     let (words, mut cursors) = (Vec::from_iter(args.from(2).iter()), Vec::new());
     for side in 0..2 {
         let mut options = Options::parse(Words(&words))?;

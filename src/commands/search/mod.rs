@@ -5,6 +5,7 @@ mod attempt;
 mod config;
 mod define;
 mod documents;
+mod fetch;
 mod hybrid;
 mod info;
 mod options;

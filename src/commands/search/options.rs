@@ -84,12 +84,11 @@ impl<'a> CommonOptions<'a> {
         index: &Index,
         (text, is_resp3): (&[u8], bool),
     ) -> Result<Query, CommandError> {
+        let settings = attempt.settings();
         if self.query.dialect == 0 {
-            self.query.dialect = match &attempt.role {
-                Role::Shard(request) => request.dialect.clamp(1, 4) as u8,
-                _ => attempt.server.config.search_default_dialect.get() as u8,
-            };
+            self.query.dialect = settings.dialect.clamp(1, 4);
         }
+        self.query.affix_bytes_min = settings.affix_bytes_min;
         attempt.timeout_ms = self.timeout_ms.or(attempt.timeout_ms);
         self.has_all_matches = self.query.dialect >= 3;
         let is_resp3 = is_resp3 || matches!(attempt.role, Role::Shard(_));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tsubame_base::CompactSort;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, RespVersion};
 use tsubame_cluster::{NodeId, SLOTS, SlotSet};
-use tsubame_search::{Corpus, Host, Name, Plan, Slots, View, wire};
+use tsubame_search::{Corpus, CorpusNeed, Host, Name, Plan, Slots, View, wire};
 use tsubame_storage::keyspace::key_slot;
 
 use super::attempt::{self, Attempt, Handler};
@@ -20,7 +20,7 @@ use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Flag
 use crate::dispatch::Pool;
 use crate::migration::query_other_primaries;
 use crate::server::Server;
-use crate::server::search::{Index, cover_all_slots};
+use crate::server::search::{ClusterQuery, Index, QuerySettings, cover_all_slots};
 
 /// A query is repeated for this long while slots move or definitions differ.
 const RETRY_TIME: Duration = Duration::from_secs(2);
@@ -70,12 +70,14 @@ pub(super) struct ShardRequest {
     /// See [`Index::digest`].
     digest: u64,
     /// The settings of the coordinator.
-    pub dialect: u64,
+    pub settings: QuerySettings,
     pub timeout_ms: u64,
     /// Asks for statistics, which need not be exact.
     is_survey: bool,
     /// The sum of the answers to a survey.
     corpus: Option<Name>,
+    /// Asks for the contents of these documents, which an earlier answer has named.
+    keys: Option<Vec<Name>>,
     /// Asks only for these slots, which other nodes are moving away, and without the keys that those
     /// nodes still had.
     incoming: Option<(Bits, Vec<Name>)>,
@@ -162,15 +164,15 @@ impl Attempt<'_> {
             return Err(Stop::Conflict.into());
         }
         let (slots, outgoing) = claim.clone();
-        // A key that is left out because it has just moved would not be asked for again.
-        if self.accepts_changes && !outgoing.is_empty() {
-            reply.raw(&wire::encode(&Answer::default()));
-            return Ok(());
-        }
+        self.accepts_changes |= request.keys.is_some();
         let answer = self.resume(|cx| {
             let (mut all, excluded) =
                 (slots.clone(), request.incoming.as_ref().map(|it| &it.1[..]));
             all.insert_all(&outgoing);
+            let view = match &request.keys {
+                Some(keys) => view.only(keys, cx)?,
+                None => view,
+            };
             let view = view.restricted(&to_slots(&all), excluded.unwrap_or_default(), cx)?;
             let mut answer = Answer { slots: Bits(slots), ..Answer::new(server, index) };
             if request.is_survey {
@@ -182,10 +184,14 @@ impl Attempt<'_> {
             }
             cx.corpus =
                 request.corpus.as_deref().map(|it| Corpus::sum(&[it])).transpose()?.map(Arc::new);
-            Ok(Answer { part: plan.run_part(view, cx)?.into(), ..answer })
+            let run = if request.keys.is_some() { P::read_part } else { P::run_part };
+            Ok(Answer { part: run(plan, view, cx)?.into(), ..answer })
         })?;
-        let is_valid = !self.accepts_changes || is_claim_valid();
-        reply.raw(&wire::encode(&if is_valid { answer } else { Answer::default() }));
+        // A key that is left out because it has just moved would not be asked for again.
+        if self.has_changes && (answer.outgoing.is_some() || !is_claim_valid()) {
+            return Err(Stop::Conflict.into());
+        }
+        reply.raw(&wire::encode(&answer));
         Ok(())
     }
 
@@ -223,15 +229,47 @@ impl Attempt<'_> {
     pub(super) fn gather(
         &mut self,
         (index, args): (&Arc<Index>, &Args<'_>),
-        is_scored: bool,
+        need: CorpusNeed,
     ) -> Result<Vec<Name>, CommandError> {
-        self.source = Some((index.clone(), None));
-        let mut request = self.new_request(index);
-        if is_scored {
-            let parts = self.survey((index, args))?;
-            let parts = Vec::from_iter(parts.iter().map(|it| &**it).filter(|it| !it.is_empty()));
-            request.corpus = Some(Corpus::sum(&parts)?.encode().into());
+        // An alias may move while a cursor is open.
+        let words = [args.at(0), &index.name].into_iter().chain(args.iter().skip(2));
+        let query = ClusterQuery { args: OwnedArgs::from_slices(words), settings: self.settings() };
+        (self.source, self.cluster_query) = (Some((index.clone(), None)), Some(query.into()));
+        let corpus = match need {
+            CorpusNeed::None => None,
+            CorpusNeed::Any => Some(Corpus::uniform()),
+            CorpusNeed::Measured => {
+                let parts = self.survey((index, args))?;
+                Some(Corpus::sum(&Vec::from_iter(
+                    parts.iter().map(|it| &**it).filter(|it| !it.is_empty()),
+                ))?)
+            }
+        };
+        let corpus = corpus.map(|corpus| corpus.encode().into());
+        self.ask_all_slots(ShardRequest { corpus, ..self.new_request(index) }, args)
+    }
+
+    /// Implements [`Host::look_up`], after [`Attempt::gather`].
+    pub(super) fn gather_documents(&mut self, keys: Vec<Name>) -> Result<Vec<Name>, CommandError> {
+        let found = self.source.clone().zip(self.cluster_query.clone());
+        let ((index, _), query) = found.expect("the keys have been gathered");
+        self.role = Role::Coordinator { retry_until: None };
+        loop {
+            let (keys, settings) = (Some(keys.clone()), query.settings);
+            let request = ShardRequest { keys, settings, ..self.new_request(&index) };
+            // A cursor cannot start again.
+            match self.ask_all_slots(request, &query.args.view()) {
+                Err(CommandError::Stop(Stop::Conflict)) => {}
+                result => return result,
+            }
         }
+    }
+
+    fn ask_all_slots(
+        &mut self,
+        mut request: ShardRequest,
+        args: &Args<'_>,
+    ) -> Result<Vec<Name>, CommandError> {
         let mut answers = self.broadcast(request.clone(), &[], args)?;
         let (mut outgoing, mut keys) = (Vec::new(), Vec::new());
         for (slots, searched) in answers.iter_mut().filter_map(|answer| answer.outgoing.take()) {
@@ -263,9 +301,13 @@ impl Attempt<'_> {
     }
 
     fn new_request(&self, index: &Index) -> ShardRequest {
-        let dialect = self.server.config.search_default_dialect.get() as u64;
         let timeout_ms = self.timeout().min(TIMEOUT_MAX).as_millis() as u64;
-        ShardRequest { digest: index.digest(), dialect, timeout_ms, ..ShardRequest::default() }
+        ShardRequest {
+            digest: index.digest(),
+            settings: self.settings(),
+            timeout_ms,
+            ..ShardRequest::default()
+        }
     }
 
     /// Runs a command on all owners of slots, and on the nodes in `also`. Fails unless they all succeed.

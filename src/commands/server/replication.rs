@@ -401,6 +401,15 @@ fn psync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
     };
     tracing::info!("Replica {} asks for synchronization", cx.client.info.addr);
+    let (handshake, index_count) =
+        (cx.client.replica_handshake.as_ref(), cx.server.search.catalog().indexes().len());
+    if index_count > 0 && !handshake.is_some_and(|it| it.is_tsubame || it.rdb_only) {
+        tracing::warn!(
+            "Replica {} is not a Tsubame server, so a full synchronization gives it none of the \
+             {index_count} search index(es). Create them there with FT.CREATE before it serves queries.",
+            cx.client.info.addr
+        );
+    }
     cx.client.sync_request = Some(Box::new(request));
     cx.client.set_flag(ClientFlags::REPLICA, true);
     Ok(())

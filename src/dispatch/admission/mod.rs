@@ -41,7 +41,7 @@ bitflags! {
         const PAUSE = 1 << 7;
         /// `MONITOR` or `import-mode` is in use. Only the general path implements them.
         const GENERAL_PATH = 1 << 8;
-        /// The queue of a search index is full.
+        /// The queue of a search index is full, or a query needs to see documents before they change.
         const INDEXING = 1 << 9;
 
         // Only background writers ask for the following. Commands have their own checks.
@@ -71,6 +71,7 @@ impl Restrictions {
         let is_special = !server.messaging.monitors.is_empty() || server.config.import_mode.get();
         when(server.has_snapshot_backpressure(), Self::SNAPSHOT)
             | when(server.search.has_backpressure(), Self::INDEXING)
+            | when(server.engine.store.document_readers.has_any(), Self::INDEXING)
             | when(is_replica, Self::REPLICA)
             | when(is_replica && !server.replication.is_link_up(), Self::PRIMARY_DOWN)
             | when(server.lacks_replicas(), Self::FEW_REPLICAS)
@@ -261,7 +262,10 @@ fn waits_for_indexer(call: &Call<'_>) -> bool {
         Run::Script { .. } => search.delays_write(None),
         _ => command.key_names(args).any(|key| search.delays_write(Some(key.bytes))),
     };
-    !call.is_queued() && call.has_flag(MAY_WRITE) && call.commands().any(is_delayed)
+    search.has_backpressure()
+        && !call.is_queued()
+        && call.has_flag(MAY_WRITE)
+        && call.commands().any(is_delayed)
 }
 
 fn is_paused(call: &Call<'_>) -> bool {

@@ -25,7 +25,6 @@ use super::pressure::{MemoryPressure, Relief, Shortfall};
 use crate::dispatch::BackgroundWriter;
 use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
-use crate::server::RejectReason;
 use crate::server::command::{Flags, Run, Stop, WaitReason};
 
 /// Eviction attempts between two readings of the clock.

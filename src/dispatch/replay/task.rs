@@ -75,6 +75,18 @@ impl Executor {
             true => std::mem::take(&mut self.effects.events),
             false => Vec::new(),
         };
+        // Nor must a query see its first part.
+        let is_split = unit_start < range.start;
+        if is_split {
+            self.server.search.hold_group();
+        }
+        let finish = move |executor: &mut Executor, progress: &ReplayProgress| {
+            finish(executor, progress);
+            if is_split {
+                executor.queue_documents();
+                executor.server.search.release_group();
+            }
+        };
         let source = ReplaySource::Primary;
         let result = self.spawn_replay_task(client, batch, range, source, events, finish);
         self.effects.locks.covers_keyspace = true;

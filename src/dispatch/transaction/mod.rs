@@ -10,6 +10,7 @@
 
 pub(super) mod exec;
 pub(super) mod fiber;
+mod job_queue;
 pub(super) mod long_task;
 pub(super) mod offload;
 pub(super) mod script;

@@ -16,6 +16,7 @@ use tsubame_storage::stats::WorkerStats;
 
 use super::Writes;
 use super::fiber::ResumePolicy;
+use super::job_queue::JobQueue;
 use super::thread_pool::{GrowingPool, Reservation};
 use crate::dispatch::blocking;
 use crate::dispatch::call::{Call, apply_client_settings, run_in_context};
@@ -138,7 +139,7 @@ pub(in crate::dispatch) fn run_on_pool<R: Send>(
     work: impl FnOnce() -> R + Send,
 ) -> R {
     let (server, worker_id) = (Arc::clone(&executor.server), executor.worker_id);
-    let Some(reservation) = reserve(Pool::Offload, server.worker_count()) else { return work() };
+    let Some(reservation) = reserve(server.worker_count()) else { return work() };
     let (sender, results) = channel();
     // Memory that the job leaves allocated is charged to the transaction when this function
     // returns.
@@ -183,25 +184,32 @@ pub fn spawn_on_pool(
     kind: Pool,
     work: impl FnOnce(&Server) + Send + 'static,
 ) {
-    let Some(reservation) = reserve(kind, server.worker_count()) else { return work(server) };
-    let server = Arc::clone(server);
-    reservation.threads.spawn(move || {
-        let _reservation = reservation;
+    static POOLS: [JobQueue; 4] = [const { JobQueue::new() }; 4];
+    let (server, workers) = (Arc::clone(server), server.worker_count());
+    let job = move || {
         let allocated = TemporaryMemory::default();
         let _scratch = server.memory.accounting.scratch_thread(&allocated);
         work(&server);
-    });
+    };
+    let (name, threads_max) = match kind {
+        Pool::Offload => {
+            let Some(reservation) = reserve(workers) else { return job() };
+            return reservation.threads.spawn(move || {
+                let _reservation = reservation;
+                job();
+            });
+        }
+        Pool::Archive => ("archive-query", WAITING_THREADS),
+        Pool::Coordinator => ("cluster-query", WAITING_THREADS + workers),
+        Pool::Search => ("search-query", THREADS_PER_WORKER * workers + 2),
+    };
+    POOLS[kind as usize].spawn(name, threads_max, Box::new(job));
 }
 
-/// Reserves a place for a job in a pool. Returns `None` if its threads fail to start.
-fn reserve(kind: Pool, worker_count: usize) -> Option<Reservation<'static>> {
-    static POOLS: [OnceLock<GrowingPool>; 4] = [const { OnceLock::new() }; 4];
-    let pool = POOLS[kind as usize].get_or_init(|| match kind {
-        Pool::Offload => GrowingPool::new("offload", THREADS_PER_WORKER * worker_count),
-        Pool::Archive => GrowingPool::new("archive-query", WAITING_THREADS),
-        Pool::Coordinator => GrowingPool::new("cluster-query", WAITING_THREADS + worker_count),
-        Pool::Search => GrowingPool::new("search-query", THREADS_PER_WORKER * worker_count + 2),
-    });
+/// Reserves a place for a job in the offload pool. Returns `None` if its threads fail to start.
+fn reserve(worker_count: usize) -> Option<Reservation<'static>> {
+    static POOL: OnceLock<GrowingPool> = OnceLock::new();
+    let pool = POOL.get_or_init(|| GrowingPool::new("offload", THREADS_PER_WORKER * worker_count));
     let log = |error: &_| {
         tracing::warn!("Failed to start the threads for expensive commands: {error}");
     };

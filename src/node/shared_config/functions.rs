@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tsubame_base::protocol::OwnedArgs;
 use tsubame_base::sys::unix_ms;
-use tsubame_consensus::{Admission, Blob, Entries};
+use tsubame_consensus::{Blob, Entries};
 use tsubame_scripting::functions::{Library, LibraryError, Registry};
 
 use crate::dispatch::BackgroundWriter;
 use crate::dispatch::Executor;
-use crate::server::{RejectReason, Server};
+use crate::server::Server;
 
 /// Generous, because the library has already loaded in time on another node.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,6 +5,8 @@ use super::Replication;
 /// The state of a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailoverState {
+    /// Writes continue until a replica has built its search indexes.
+    WaitingForIndexes,
     /// Writes are paused until a replica has caught up.
     WaitingForSync,
     /// The replica is being asked to become the primary.
@@ -27,7 +29,9 @@ impl Replication {
     pub fn failover_state(&self) -> &'static str {
         match self.failover.lock().as_ref().map(|failover| failover.state) {
             None => "no-failover",
-            Some(FailoverState::WaitingForSync) => "waiting-for-sync",
+            Some(FailoverState::WaitingForIndexes | FailoverState::WaitingForSync) => {
+                "waiting-for-sync"
+            }
             Some(FailoverState::InProgress) => "failover-in-progress",
         }
     }

@@ -194,6 +194,8 @@ pub struct Replica {
     /// The replica has been sent its snapshot, and the primary waits for it to acknowledge or
     /// disconnect.
     pub(crate) is_loading: AtomicBool,
+    /// Its last acknowledgement has said that it is building its search indexes.
+    pub(crate) is_indexing: AtomicBool,
     /// The log from `sent` on is retained for this replica.
     pub(crate) retains_log: AtomicBool,
     /// The log offset up to which data has been sent.
@@ -223,6 +225,7 @@ impl Replica {
             state: AtomicU8::new(ReplicaState::WaitSnapshotStart as u8),
             acked: AtomicU64::new(0),
             acked_fsync: AtomicU64::new(0),
+            is_indexing: AtomicBool::new(false),
             last_input_ms: AtomicU64::new(tsubame_base::sys::monotonic_ms()),
             write_started_ms: AtomicU64::new(0),
             is_loading: AtomicBool::new(false),

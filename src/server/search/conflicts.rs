@@ -123,7 +123,7 @@ mod tests {
             prop_assert!(nodes.iter().all(|node| node.entries() == nodes[0].entries()));
             let first_version = |it: &&Catalog| it.versions.values().flatten().min().copied();
             let permanent = clusters.iter().filter(|it| digest(it).is_some());
-            let oldest = permanent.min_by_key(first_version).and_then(|it| digest(it));
+            let oldest = permanent.min_by_key(first_version).and_then(digest);
             prop_assert_eq!(digest(&nodes[0]), oldest);
         }
 

@@ -5,7 +5,9 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use tsubame_base::CompactSort;
+use tsubame_base::protocol::OwnedArgs;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_search::{Aggregation, View};
 
@@ -13,9 +15,13 @@ use super::{Index, Snapshot};
 
 /// An aggregation that a client continues with `FT.CURSOR READ`.
 pub struct Cursor {
-    /// `None` during a read. In a cluster, the pipeline has its rows and needs no view.
+    /// `None` during a read. In a cluster, the pipeline has no view.
     pub pipeline: Option<(Aggregation, Option<Arc<Snapshot>>)>,
     pub count: usize,
+    /// The `TIMEOUT` of the query, which applies to each read.
+    pub timeout_ms: Option<u64>,
+    /// In a cluster, the query with which the shards read further documents.
+    pub query: Option<Arc<ClusterQuery>>,
     idle_max: Duration,
     used_at: Instant,
     /// The size of the pipeline. It causes no eviction, because all cursors together have a limit.
@@ -23,10 +29,32 @@ pub struct Cursor {
     memory: TemporaryMemory,
 }
 
+/// A command as its coordinator sends it to the shards.
+pub struct ClusterQuery {
+    pub args: OwnedArgs,
+    pub settings: QuerySettings,
+}
+
+/// The settings that change the meaning of a query. In a cluster, those of the coordinator apply.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct QuerySettings {
+    pub dialect: u8,
+    pub affix_bytes_min: usize,
+}
+
 impl Cursor {
     pub fn new(count: usize, idle_max: Duration) -> Self {
         let (used_at, memory) = (Instant::now(), TemporaryMemory::default());
-        Self { pipeline: None, count, idle_max, used_at, bytes: 0, memory }
+        Self {
+            pipeline: None,
+            count,
+            timeout_ms: None,
+            query: None,
+            idle_max,
+            used_at,
+            bytes: 0,
+            memory,
+        }
     }
 
     /// Stores the pipeline until the next read.
@@ -36,6 +64,7 @@ impl Cursor {
         let snapshot = snapshot.map(Arc::unwrap_or_clone);
         let snapshot = snapshot.map(|it| Snapshot { view: it.view.without_graphs(), ..it }.into());
         (self.bytes, self.used_at) = (pipeline.heap_bytes(), Instant::now());
+        self.bytes += self.query.as_ref().map_or(0, |query| query.args.heap_bytes());
         self.memory.set(self.bytes);
         self.pipeline = Some((pipeline, snapshot));
     }

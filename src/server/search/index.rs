@@ -22,6 +22,7 @@ use super::SearchIndexes;
 use super::cursor::Cursor;
 use super::garbage::{Garbage, ReplacedSegments};
 use super::queue::{Change, Queue, apply, load};
+use super::reader::Reader;
 use super::scan::Scan;
 use super::stored::{Copier, JsonType};
 
@@ -49,7 +50,11 @@ pub struct Index {
     /// Changes are queued. During a load they are not, because a scan follows it.
     has_started: AtomicBool,
     is_retired: AtomicBool,
-    queue: Mutex<Queue>,
+    /// The first scan follows a load, so the server is not ready without it.
+    follows_load: AtomicBool,
+    /// The indexer is going to visit the index.
+    pub(super) is_scheduled: AtomicBool,
+    pub(super) queue: Mutex<Queue>,
     /// A copy of [`Queue::bytes`].
     queued_bytes: AtomicUsize,
     /// Counts the changes of `queue`. It is written under that lock.
@@ -120,6 +125,8 @@ impl Index {
             saved_graphs: Mutex::default(),
             has_started: false.into(),
             is_retired: false.into(),
+            follows_load: true.into(),
+            is_scheduled: false.into(),
             queue: Mutex::default(),
             queued_bytes: 0.into(),
             sequence: 0.into(),
@@ -219,26 +226,34 @@ impl Index {
 
     /// Returns a view with all changes that have been committed. May block.
     pub fn refresh(&self, indexes: &SearchIndexes, store: &Store) -> Arc<Snapshot> {
-        let snapshot = self.snapshot();
-        if self.is_current(&snapshot) && snapshot.read_error.is_none() {
-            return snapshot;
-        }
-        let mut writer = self.writer.lock();
-        self.apply_queue(&mut writer, self.queue.lock(), indexes.json, store)
+        self.refresh_for(None, (indexes, store), true).expect("it may block")
     }
 
-    /// Like [`Index::refresh`], but returns `None` instead of blocking or working for long.
-    pub fn try_refresh(&self, indexes: &SearchIndexes, store: &Store) -> Option<Arc<Snapshot>> {
-        let snapshot = Some(self.snapshot()).filter(|it| it.read_error.is_none())?;
-        if self.is_current(&snapshot) {
+    /// Like [`Index::refresh`], and makes the view that of `reader`. Unless it `may_block`, it returns
+    /// `None` instead of blocking or working for long.
+    pub fn refresh_for(
+        &self,
+        reader: Option<&Reader>,
+        (indexes, store): (&SearchIndexes, &Store),
+        may_block: bool,
+    ) -> Option<Arc<Snapshot>> {
+        let (snapshot, queue) = (self.snapshot(), self.queue.lock());
+        if self.is_current(&snapshot) && snapshot.read_error.is_none() {
+            reader.into_iter().for_each(Reader::pin);
             return Some(snapshot);
         }
-        let (mut writer, queue) = (self.writer.try_lock()?, self.queue.lock());
-        let is_cheap = queue.bytes() <= QUEUE_BYTES_CHEAP
-            && !self.definition().may_check_long(queue.bytes())
-            && writer.unreadable.is_empty()
-            && !queue.has_cold_values();
-        is_cheap.then(|| self.apply_queue(&mut writer, queue, indexes.json, store))
+        drop((queue, snapshot));
+        let mut writer = if may_block { self.writer.lock() } else { self.writer.try_lock()? };
+        let queue = self.queue.lock();
+        let is_allowed = may_block
+            || queue.bytes() <= QUEUE_BYTES_CHEAP
+                && !self.definition().may_check_long(queue.bytes())
+                && writer.unreadable.is_empty()
+                && !queue.has_cold_values();
+        is_allowed.then(|| {
+            reader.into_iter().for_each(Reader::pin);
+            self.apply_queue(&mut writer, queue, indexes.json, store)
+        })
     }
 
     /// Does the short merges that are due. Returns a long one, which the caller must run and pass
@@ -352,9 +367,18 @@ impl Index {
         self.has_started.load(Ordering::SeqCst)
     }
 
-    /// Makes commits queue their changes. A scan does this if it has not been done before.
+    /// Makes commits queue their changes, for an index that does not come from a load.
     pub fn start(&self) {
+        self.follows_load.store(false, Ordering::Relaxed);
+        self.start_queueing();
+    }
+
+    pub(super) fn start_queueing(&self) {
         self.has_started.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_rebuilding(&self) -> bool {
+        self.follows_load.load(Ordering::Relaxed) && self.published.load().complete_fields == 0
     }
 
     /// Frees the queue and the cursors, which running queries and merges would otherwise keep.
@@ -396,11 +420,6 @@ impl Index {
         self.sequence.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub(super) fn set_grouping(&self, is_grouping: bool) {
-        let mut queue = self.queue.lock();
-        queue.set_group(is_grouping.then(|| self.sequence.load(Ordering::SeqCst)));
-    }
-
     /// Copies the values of those keys that the index covers. Their shards must be latched.
     pub(super) fn capture(
         &self,
@@ -424,10 +443,32 @@ impl Index {
             .collect()
     }
 
-    /// Appends a batch. Returns `true` if the indexer should start at once.
-    pub(super) fn push(&self, changes: Vec<Change>, indexes: &SearchIndexes) -> bool {
-        self.touch();
+    /// Appends the writes of one commit.
+    pub(super) fn commit(self: &Arc<Self>, changes: Vec<Change>, indexes: &SearchIndexes) {
+        let mut group = indexes.has_group.load(Ordering::Relaxed).then(|| indexes.group.lock());
         let mut queue = self.queue.lock();
+        if let Some(Some(group)) = group.as_deref_mut()
+            && queue.begin_group(self.sequence.load(Ordering::SeqCst))
+        {
+            group.indexes.push(self.clone());
+        }
+        queue.record_commit(&changes);
+        let is_urgent = self.push(&mut queue, changes, indexes);
+        drop((queue, group));
+        indexes.indexer.schedule(self);
+        if is_urgent || indexes.indexer.is_idle.load(Ordering::SeqCst) {
+            indexes.indexer.wake();
+        }
+    }
+
+    /// Appends a batch. Returns `true` if the indexer should start at once.
+    pub(super) fn push(
+        &self,
+        queue: &mut Queue,
+        changes: Vec<Change>,
+        indexes: &SearchIndexes,
+    ) -> bool {
+        self.touch();
         let bytes_before = queue.bytes();
         queue.append(changes, &self.published.load().view);
         self.queued_bytes.store(queue.bytes(), Ordering::SeqCst);

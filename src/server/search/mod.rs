@@ -8,13 +8,15 @@ mod entries;
 mod flushes;
 mod garbage;
 mod index;
+mod prefixes;
 mod queue;
+mod reader;
 mod scan;
 mod stored;
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread::Thread;
 use std::time::Instant;
 
@@ -25,12 +27,14 @@ use tsubame_config::Config;
 use tsubame_storage::keyspace::{DatabaseReset, Key, Keyspace, Store};
 
 pub use self::catalog::{Catalog, CatalogError};
-pub use self::cursor::Cursor;
+pub use self::cursor::{ClusterQuery, Cursor, QuerySettings};
 pub use self::entries::{Entries, MERGE_COMMAND};
 pub use self::flushes::cover_all_slots;
 pub use self::index::{Failures, Index, Snapshot};
+use self::prefixes::Prefixes;
+pub use self::reader::{Loads, ReadGuard, Reader, Version};
 pub use self::scan::ScanProgress;
-pub use self::stored::{JsonType, Stored, read_sources};
+pub use self::stored::{JsonType, LOAD_BATCH_KEYS, Stored, read_sources};
 
 /// The rows of a query cause no eviction. They are limited to this part of `maxmemory` instead, but
 /// not to less than [`QUERY_BYTES_MIN`].
@@ -46,12 +50,16 @@ const QUEUE_SHARES: u64 = 64;
 pub struct SearchIndexes {
     /// Replaced only under the global barrier.
     catalog: ArcSwap<Catalog>,
+    prefixes: ArcSwap<Prefixes>,
+    /// The indexes whose first scan follows a load. Some of them may have finished it.
+    rebuilding: Mutex<Vec<Weak<Index>>>,
     json: JsonType,
     /// The number of indexes whose queue is full.
     backlogged: Arc<AtomicUsize>,
     /// A copy of the setting.
     maxmemory: AtomicU64,
     /// Set between [`SearchIndexes::begin_group`] and its end.
+    group: Mutex<Option<Group>>,
     has_group: AtomicBool,
     pub indexer: Indexer,
     /// The version of the slot map with whose primaries the catalog was last the same, or 0.
@@ -68,6 +76,14 @@ pub struct SearchIndexes {
     pub unknown_since: Mutex<Option<Instant>>,
 }
 
+/// Commits that queries see only together.
+#[derive(Default)]
+struct Group {
+    indexes: Vec<Arc<Index>>,
+    /// It outlasts the barrier.
+    is_held: bool,
+}
+
 /// The background thread, as the workers see it.
 #[derive(Default)]
 pub struct Indexer {
@@ -77,6 +93,8 @@ pub struct Indexer {
     pub is_idle: AtomicBool,
     /// A parked client waits for a scan or for room in a queue.
     pub has_waiters: AtomicBool,
+    /// The indexes that may have work. The thread visits no others.
+    scheduled: Mutex<Vec<Weak<Index>>>,
     /// Dropped indexes that would take a worker too long to free.
     pub retired: Mutex<Vec<Arc<Index>>>,
 }
@@ -91,6 +109,9 @@ impl SearchIndexes {
             backlogged,
             maxmemory,
             has_group,
+            group: Mutex::default(),
+            prefixes: ArcSwap::default(),
+            rebuilding: Mutex::default(),
             indexer,
             synced_map_version,
             has_job,
@@ -128,6 +149,9 @@ impl SearchIndexes {
     pub fn replace(&self, store: &Store, catalog: Catalog) {
         store.set_has_search_indexes(!catalog.is_empty());
         let catalog = Arc::new(catalog);
+        self.prefixes.store(Prefixes::new(catalog.indexes()).into());
+        *self.rebuilding.lock() =
+            catalog.indexes().filter(|it| it.is_rebuilding()).map(Arc::downgrade).collect();
         for index in self.catalog.swap(catalog.clone()).indexes() {
             if catalog.get(&index.name).is_none_or(|kept| !Arc::ptr_eq(kept, index)) {
                 index.retire();
@@ -136,6 +160,16 @@ impl SearchIndexes {
                 }
             }
         }
+        let has_work =
+            |it: &&Arc<Index>| it.scan_progress().is_some() || !it.is_current(&it.snapshot());
+        catalog.indexes().filter(has_work).for_each(|index| self.indexer.schedule(index));
+    }
+
+    /// Returns `true` until the indexes of a start or a full synchronization have been built.
+    pub fn is_rebuilding(&self) -> bool {
+        let mut rebuilding = self.rebuilding.lock();
+        while rebuilding.pop_if(|it| it.upgrade().is_none_or(|it| !it.is_rebuilding())).is_some() {}
+        !rebuilding.is_empty()
     }
 
     /// Returns `true` if the writers of some index must wait.
@@ -146,12 +180,13 @@ impl SearchIndexes {
 
     /// Returns `true` if a write to this key must wait. `None` stands for any key.
     pub fn delays_write(&self, key: Option<&[u8]>) -> bool {
-        let covers = |index: &Index| key.is_none_or(|key| index.definition().covers(key));
+        let is_full = |index: &Arc<Index>| index.queued_bytes() >= self.queue_bytes_max();
         // The indexer reads this after it has emptied a queue.
         self.indexer.has_waiters.store(true, Ordering::SeqCst);
-        self.catalog()
-            .indexes()
-            .any(|index| index.queued_bytes() >= self.queue_bytes_max() && covers(index))
+        match key {
+            Some(key) => self.prefixes.load().covering(key).any(is_full),
+            None => self.catalog().indexes().any(is_full),
+        }
     }
 
     /// Drops or rebuilds the indexes after a flush or a swap of their database. `slots` are those
@@ -175,54 +210,72 @@ impl SearchIndexes {
     /// index. A key whose shard is not latched stays for the next call.
     pub fn queue_changes(&self, ks: &mut Keyspace<'_>) {
         let mut documents = std::mem::take(&mut ks.effects.documents);
-        let names = documents.keys.view();
-        let (mut keys, mut later) = (Vec::with_capacity(names.len()), Vec::new());
-        for key in names.iter().map(Key::new) {
-            if ks.is_latched(&key) { keys.push(key) } else { later.push(key.bytes.to_vec()) }
-        }
-        for index in self.catalog().indexes().filter(|index| index.has_started()) {
-            let changes = if documents.has_hidden_names() {
-                let own = index.changed_names(&documents).map(Key::new);
-                index.capture(self.json, ks, &Vec::from_iter(own.filter(|key| ks.is_latched(key))))
-            } else {
-                index.capture(self.json, ks, &keys)
-            };
-            if !changes.is_empty() && index.push(changes, self) {
-                self.indexer.wake();
+        let (prefixes, mut covered, mut later) = (self.prefixes.load(), Vec::new(), Vec::new());
+        for name in documents.keys.view().iter() {
+            for index in prefixes.covering(name).filter(|index| index.has_started()) {
+                let key = Key::new(name);
+                if ks.is_latched(&key) {
+                    covered.push((index, key))
+                } else {
+                    later.push(name.to_vec())
+                }
             }
         }
-        if self.indexer.is_idle.load(Ordering::SeqCst) && self.has_queued_changes() {
-            self.indexer.wake();
+        // The sort is stable, so the keys of an index stay in the order of their writes.
+        covered.sort_by_key(|it| Arc::as_ptr(it.0));
+        for batch in covered.chunk_by(|a, b| Arc::ptr_eq(a.0, b.0)) {
+            let index = batch[0].0;
+            let keys = match documents.has_hidden_names() {
+                true => index
+                    .changed_names(&documents)
+                    .map(Key::new)
+                    .filter(|key| ks.is_latched(key))
+                    .collect(),
+                false => Vec::from_iter(batch.iter().map(|it| it.1)),
+            };
+            let changes = index.capture(self.json, ks, &keys);
+            if !changes.is_empty() {
+                index.commit(changes, self);
+            }
         }
-        drop(keys);
         documents.clear();
         later.iter().for_each(|name| documents.push(name));
         ks.effects.documents = documents;
     }
 
-    pub fn has_queued_changes(&self) -> bool {
-        self.catalog().indexes().any(|index| index.queued_bytes() > 0)
-    }
-
-    /// Returns `true` if a queue is too long to wait for further changes.
-    pub fn has_urgent_changes(&self) -> bool {
-        self.catalog().indexes().any(|index| index.queued_bytes() >= self.queue_bytes_urgent())
+    /// Returns the size of the longest queue, between two passes of the indexer.
+    pub fn longest_queue_bytes(&self) -> usize {
+        let scheduled = self.indexer.scheduled.lock().clone();
+        scheduled.iter().filter_map(Weak::upgrade).map(|it| it.queued_bytes()).max().unwrap_or(0)
     }
 
     /// Hides the changes that follow from queries, until [`SearchIndexes::end_group`]. Several
     /// workers can then commit parts of one step of the history. The caller holds the barrier.
     pub fn begin_group(&self) {
-        if !self.has_group.swap(true, Ordering::Relaxed) {
-            self.catalog().indexes().for_each(|index| index.set_grouping(true));
-        }
+        self.group.lock().get_or_insert_default();
+        self.has_group.store(true, Ordering::Relaxed);
+    }
+
+    /// Like [`SearchIndexes::begin_group`], but only [`SearchIndexes::release_group`] ends it.
+    pub fn hold_group(&self) {
+        self.begin_group();
+        self.group.lock().iter_mut().for_each(|group| group.is_held = true);
+    }
+
+    /// The caller has latched the keys of the transaction that the group was held for.
+    pub fn release_group(&self) {
+        self.group.lock().iter_mut().for_each(|group| group.is_held = false);
+        self.end_group();
     }
 
     /// Must precede the release of the barrier.
     #[inline]
     pub fn end_group(&self) {
-        if self.has_group.load(Ordering::Relaxed) {
+        if self.has_group.load(Ordering::Relaxed)
+            && let Some(group) = self.group.lock().take_if(|group| !group.is_held)
+        {
             self.has_group.store(false, Ordering::Relaxed);
-            self.catalog().indexes().for_each(|index| index.set_grouping(false));
+            group.indexes.iter().for_each(|index| index.queue.lock().end_group());
         }
     }
 
@@ -255,6 +308,25 @@ pub fn query_bytes_max(config: &Config) -> usize {
 }
 
 impl Indexer {
+    /// Makes the next pass visit an index.
+    pub fn schedule(&self, index: &Arc<Index>) {
+        if !index.is_scheduled.swap(true, Ordering::SeqCst) {
+            self.scheduled.lock().push(Arc::downgrade(index));
+        }
+    }
+
+    pub fn has_scheduled(&self) -> bool {
+        !self.scheduled.lock().is_empty()
+    }
+
+    /// Returns the indexes for one pass.
+    pub fn take_scheduled(&self) -> impl Iterator<Item = Arc<Index>> {
+        let scheduled = std::mem::take(&mut *self.scheduled.lock()).into_iter();
+        let live =
+            scheduled.filter_map(|index| index.upgrade()).filter(|index| !index.is_retired());
+        live.inspect(|index| index.is_scheduled.store(false, Ordering::SeqCst))
+    }
+
     pub fn wake(&self) {
         self.is_idle.store(false, Ordering::SeqCst);
         self.thread.lock().iter().for_each(Thread::unpark);

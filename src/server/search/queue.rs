@@ -10,6 +10,7 @@ use tsubame_search::{Failure, Name, View};
 use tsubame_storage::keyspace::Store;
 use tsubame_storage::tier::ColdReadError;
 
+use super::reader::Reader;
 use super::stored::{Copier, Stored};
 
 pub(super) struct Change {
@@ -43,6 +44,8 @@ pub(super) struct Queue {
     group: Option<(usize, u64)>,
     /// Set while the queue is full.
     backlog: Option<Backlog>,
+    /// The running queries.
+    pub readers: Vec<Arc<Reader>>,
 }
 
 /// One unit of a count of full queues.
@@ -90,9 +93,28 @@ impl Queue {
         });
     }
 
-    /// Holds back the changes that follow the one with this sequence. `None` releases them.
-    pub(super) fn set_group(&mut self, sequence: Option<u64>) {
-        self.group = sequence.map(|sequence| (self.changes.len(), sequence));
+    /// Holds back the changes that follow the one with this sequence. Returns `false` if changes are
+    /// held back already.
+    pub(super) fn begin_group(&mut self, sequence: u64) -> bool {
+        let is_new = self.group.is_none();
+        self.group.get_or_insert((self.changes.len(), sequence));
+        is_new
+    }
+
+    pub(super) fn end_group(&mut self) {
+        if let Some((len, _)) = self.group.take() {
+            self.record_commit(&self.changes[len..]);
+        }
+    }
+
+    pub(super) fn add_reader(&mut self, reader: Arc<Reader>) {
+        self.group.iter().for_each(|(len, _)| reader.record_commit(&self.changes[*len..], true));
+        self.readers.push(reader);
+    }
+
+    /// Tells the readers of changes that are writes, unlike those of a scan.
+    pub(super) fn record_commit(&self, changes: &[Change]) {
+        self.readers.iter().for_each(|it| it.record_commit(changes, self.group.is_some()));
     }
 
     /// Moves the changes that are not held back to `out`. `sequence` is that of the last change.

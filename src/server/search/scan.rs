@@ -64,7 +64,7 @@ impl Index {
         let mut scan = self.scan.lock();
         let scan = scan.as_mut().filter(|scan| scan.batch_bytes < indexes.queue_bytes_urgent())?;
         scan.started_at.get_or_insert_with(Instant::now);
-        self.start();
+        self.start_queueing();
         let mut set = ShardSet::EMPTY;
         set.insert(scan.shard);
         Some(set)
@@ -119,7 +119,7 @@ impl SearchIndexes {
         }
         if !changes.is_empty() {
             scan.batch_bytes += changes.iter().map(Change::bytes).sum::<usize>();
-            index.push(changes, self);
+            index.push(&mut index.queue.lock(), changes, self);
         }
         if is_at_end && !scan.locked.is_empty() {
             let hashes = scan.locked.iter().map(|name| Key::new(name).hash).collect();

@@ -11,7 +11,7 @@ use tsubame_types::listpack::Value;
 use super::SearchIndexes;
 
 /// The number of cold values that are read at once.
-const LOAD_BATCH_KEYS: usize = 32;
+pub const LOAD_BATCH_KEYS: usize = 32;
 
 /// The JSON type, which a higher layer implements.
 #[derive(Clone, Copy)]
@@ -38,6 +38,16 @@ pub(super) struct Copier<'a> {
     pub selection: &'a Selection,
     /// Fields that expire up to this time are left out.
     pub now_ms: u64,
+}
+
+impl Clone for Stored {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Nothing => Self::Nothing,
+            Self::Resident(source) => Self::Resident(source.clone()),
+            Self::Cold(stub) => Self::Cold(stub.copy_of_stub().expect("the entry is a stub")),
+        }
+    }
 }
 
 impl Stored {

@@ -61,6 +61,8 @@ fn every_node_answers_like_a_single_server() {
         "FT.SEARCH i @g:{tag1} SORTBY n DESC WITHSORTKEYS",
         "FT.SEARCH i @g:{tag2}=>[KNN,4,@v,$v,AS,d] SORTBY n DESC PARAMS 2 v R DIALECT 2 RETURN 1 d",
         "FT.SEARCH i * LIMIT 0 0",
+        "FT.SEARCH i @g:{tag1} LIMIT 2 9",
+        "FT.SEARCH i word3 WITHSCORES HIGHLIGHT LIMIT 2 2000",
         "FT.SEARCH i * SORTBY missing",
         "FT.AGGREGATE i * GROUPBY 1 @g REDUCE AVG 1 @n REDUCE COUNT_DISTINCT 1 @t SORTBY 1 @g",
         "FT.AGGREGATE i word1 ADDSCORES SORTBY 2 @n DESC MAX 3 LOAD 1 @g",
@@ -609,4 +611,52 @@ fn internal_commands_need_access_to_all_keys() {
         assert!(call(client, line).starts_with("-NOPERM"), "{line}");
     }
     assert!(call(client, "FT._SHARD x FT.SEARCH i *").contains("malformed"));
+}
+
+/// The documents of each shard exceed the memory limit of a query.
+#[test]
+fn cursors_and_deep_pages_read_only_their_own_documents() {
+    let (cluster, body) = (form(2, 2, "--proto-max-bulk-len 1mb"), "x".repeat(2000));
+    let clients = &mut [0, 1].map(|node| cluster.nodes[node].client());
+    run(&mut clients[0], &[CREATE]);
+    for number in 0..1400 {
+        let tag = ["b", "a"][number % 2];
+        run(
+            &mut clients[number % 2],
+            &[&format!("HSET d:{{{tag}}}{number} n {number} body {body}")],
+        );
+    }
+    let client = &mut clients[0];
+    let numbers = |reply: &str| {
+        let found = reply.split(r#""n", ""#).skip(1).map(|it| it.split('"').next()?.parse().ok());
+        let found: Vec<usize> = found.collect::<Option<_>>().expect("numbers");
+        assert!(
+            reply.starts_with('[') && reply.matches(&body).count() == found.len(),
+            "{reply:.200}"
+        );
+        found
+    };
+    for (line, expected) in [
+        ("FT.SEARCH i * SORTBY n DESC LIMIT 1300 3", [99, 98, 97]),
+        ("FT.SEARCH i * LIMIT 1300 3", [1201, 1203, 1205]),
+        ("FT.AGGREGATE i * LOAD * LIMIT 1300 3", [1201, 1203, 1205]),
+        ("FT.AGGREGATE i * SORTBY 1 @n LIMIT 1300 3 LOAD *", [1300, 1301, 1302]),
+        ("FT.AGGREGATE i * LOAD * FILTER @n>9 LIMIT 1300 3", [1221, 1223, 1225]),
+    ] {
+        assert_eq!(numbers(&call(client, line)), expected, "{line}");
+    }
+    let cursors = ["LOAD *", "SORTBY 1 @n MAX 2000 LOAD 1 @body"]
+        .map(|steps| call(client, &format!("FT.AGGREGATE i * {steps} WITHCURSOR COUNT 64")));
+    run(client, &["DEL d:{b}1398"]);
+    move_slot(&cluster, 0, 1);
+    for mut reply in cursors {
+        let mut found = numbers(&reply);
+        while let Some(id) = reply.trim_end_matches(']').rsplit(':').next().filter(|id| *id != "0")
+        {
+            reply = call(client, &format!("FT.CURSOR READ i {id}"));
+            found.extend(numbers(&reply));
+        }
+        found.sort_unstable();
+        assert_eq!(found, Vec::from_iter((0..1398).chain([1399])));
+    }
 }

@@ -133,7 +133,7 @@ fn queries_see_whole_transactions() {
                         panic!("no result")
                     };
                     assert!(
-                        items.get(2).is_none_or(|it| it.to_string() == r#"["g", "on"]"#),
+                        items.get(2).is_some_and(|it| it.to_string() == r#"["g", "on"]"#),
                         "{items:?}"
                     );
                 }
@@ -248,4 +248,27 @@ fn cursor_keeps_the_documents_that_an_added_field_has_skipped() {
     run(client, &["HSET d:other n 1"]);
     let rest = call(client, &format!("FT.CURSOR READ i {cursor} COUNT 1000"));
     assert_eq!(rest.matches("common").count(), 299);
+}
+
+#[test]
+fn write_reaches_each_index_with_a_matching_prefix_once() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    let indexes = [
+        ("", 4),
+        ("PREFIX 1 a", 3),
+        ("PREFIX 3 ab abc ab", 2),
+        ("PREFIX 2 abc b", 2),
+        ("PREFIX 1 abcd", 0),
+    ];
+    for (name, (option, _)) in indexes.iter().enumerate() {
+        run(client, &[&format!("FT.CREATE {name} {option} SCHEMA g TAG").replace("  ", " ")]);
+    }
+    run(client, &["MULTI", "HSET abc g x", "HSET b g x", "HSET ab g x", "HSET a g x", "EXEC"]);
+    for (name, (_, expected)) in indexes.iter().enumerate() {
+        assert_eq!(
+            call(client, &format!("FT.SEARCH {name} * LIMIT 0 0")),
+            format!("[:{expected}]")
+        );
+    }
 }

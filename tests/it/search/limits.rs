@@ -326,3 +326,19 @@ fn user_needs_every_key_that_an_index_can_cover() {
     assert!(call(client, "FT.INFO i").starts_with("-NOPERM"));
     assert_replies(admin, &[("FT._LIST", "[+i]"), ("DBSIZE", ":1")]);
 }
+
+#[test]
+fn setting_has_its_effect_or_is_refused() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    run(client, &[CREATE, "HSET d:1 t abcd g abcd"]);
+    for (bytes, expected) in [(1, [1, 1, 1]), (2, [0, 1, 1]), (3, [0, 0, 1])] {
+        run(client, &[&format!("FT.CONFIG SET MINPREFIX {bytes}")]);
+        assert_eq!(["a*", "@g:{ab*}", "*bcd"].map(|text| count(client, text)), expected);
+    }
+    run(client, &["FT.CONFIG SET MAXAGGREGATERESULTS 5", "FT.CONFIG SET ON_TIMEOUT FAIL"]);
+    assert_eq!(call(client, "FT.AGGREGATE i * LIMIT 0 6"), "-LIMIT exceeds maximum of 5");
+    for setting in ["MAXEXPANSIONS 1", "MAXPREFIXEXPANSIONS 1", "ON_TIMEOUT RETURN", "WORKERS 1"] {
+        assert!(call(client, &format!("FT.CONFIG SET {setting}")).contains("cannot be changed"));
+    }
+}

@@ -2,7 +2,7 @@
 
 use tsubame_storage::keyspace::key_slot;
 
-use super::cluster::{CREATE, add_primary, form, move_slot, move_slot_by_keys, wait_for_owner};
+use super::cluster::{CREATE, add_primary, form, move_slot_by_keys, wait_for_owner};
 use super::{keys, run};
 use crate::strong::Cluster;
 use crate::support::commands::{assert_replies, call};

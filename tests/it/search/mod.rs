@@ -5,6 +5,8 @@ mod consistency;
 mod limits;
 mod membership;
 mod persistence;
+mod readiness;
+mod snapshots;
 mod temporary;
 
 use crate::support::commands::{call, info};

@@ -182,3 +182,23 @@ fn graph_of_a_vector_field_is_loaded_instead_of_being_built() {
     server.restart(&[]);
     assert!(save_graph(&server) == before);
 }
+
+#[test]
+fn changes_of_an_index_that_a_replica_has_skipped_do_not_stop_it() {
+    let primary = start(&["--repl-diskless-sync-delay", "0"]);
+    let replica = start(&["--replicaof", &format!("127.0.0.1 {}", primary.port)]);
+    let (client, follower) = (&mut primary.client(), &mut replica.client());
+    wait_until("the link is up", || call(follower, "INFO").contains("master_link_status:up"));
+    for line in [
+        "FT._ALTERIFNX i SCHEMA ADD n NUMERIC",
+        "FT._ALIASADDIFNX a i",
+        "FT.ALIASUPDATE a i",
+        "FT.SYNUPDATE i 1 a b",
+        "FT.ALIASDEL a",
+        "FT.DROPINDEX i",
+        "SET key value",
+    ] {
+        run(client, &[&format!("DEBUG REPLICATE {line}")]);
+    }
+    wait_until("the last write arrives", || call(follower, "EXISTS key") == ":1");
+}

@@ -93,10 +93,22 @@ pub(super) fn move_marker(plan: &Plan, group: usize, rng: &mut StdRng) -> Vec<Co
 /// Checks on any server that the index has one marker of a group, or none of its documents.
 pub(super) fn check_marker(router: &mut Router, port: u16, group: usize) {
     let query = format!("@group:{{{group}}} @marker:{{on|off}}");
-    let search =
-        command!["FT.SEARCH", "index", query, "NOCONTENT", "WITHSORTKEYS", "SORTBY", "marker"];
+    let search = command![
+        "FT.SEARCH",
+        "index",
+        query,
+        "RETURN",
+        1,
+        "marker",
+        "WITHSORTKEYS",
+        "SORTBY",
+        "marker"
+    ];
     if let Some([Reply::Array(found)]) = router.send_to(port, &[search]).as_deref() {
-        let markers: Vec<String> = found.iter().skip(2).step_by(2).map(text).collect();
+        let markers: Vec<String> = found.iter().skip(2).step_by(3).map(text).collect();
+        let loaded =
+            found.iter().skip(3).step_by(3).map(|it| format!("${}", text(&items(it.clone())[1])));
+        assert_eq!(Vec::from_iter(loaded), markers, "the contents differ from the index on {port}");
         assert!(
             markers.is_empty() || markers == ["$off", "$off", "$off", "$on"],
             "{markers:?} on {port}"

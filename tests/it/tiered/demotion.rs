@@ -83,3 +83,19 @@ fn a_script_can_read_more_than_one_command_may_load() {
     // A script keeps the first 8 MiB that it has loaded.
     assert_peak_below(&server, 2 * MAXMEMORY + (8 << 20));
 }
+
+#[test]
+fn document_that_only_queries_read_returns_to_memory() {
+    let server = start_limited("128mb", &[]);
+    let (client, body) = (&mut server.client(), super::value(0, 0));
+    super::run_all(
+        client,
+        &["FT.CREATE i PREFIX 1 d: SCHEMA g TAG", &format!("HSET d:1 g x body {body}")],
+    );
+    fill(&server, "other", 0..KEYS, 0);
+    let mut reads = || {
+        growth(&server, ["tiered_reads"], || assert!(call(client, "FT.SEARCH i *").contains(&body)))
+    };
+    assert_ne!(reads(), [0]);
+    wait_until("the document is in memory", || reads() == [0]);
+}

@@ -49,6 +49,8 @@ pub struct ReplState {
     pub is_promotable: bool,
     /// The AOF is enabled, so the data loaded at startup includes the latest writes.
     pub has_aof: bool,
+    /// The search indexes of the loaded data are being built. A coordinated failover waits for that.
+    pub is_indexing: bool,
 }
 
 /// The replication role that the cluster assigns to this node.

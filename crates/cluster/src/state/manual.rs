@@ -40,6 +40,8 @@ pub(super) struct ManualFailover {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ManualFailoverState {
+    /// Replica: building its search indexes. The primary has not been asked to pause yet.
+    WaitingForIndexes,
     /// Replica: waiting for the primary's offset, which was last requested at `requested_at`.
     WaitingForOffset { requested_at: Millis },
     /// Replica: catching up to this offset.
@@ -73,6 +75,10 @@ impl Cluster {
         self.end_manual_failover();
         self.failover.election = None;
         let state = match mode {
+            FailoverMode::Coordinated if self.repl.is_indexing => {
+                tracing::info!("The manual failover waits until the search indexes are built.");
+                ManualFailoverState::WaitingForIndexes
+            }
             FailoverMode::Coordinated => {
                 ManualFailoverState::WaitingForOffset { requested_at: now }
             }
@@ -229,7 +235,9 @@ impl Cluster {
             // The log can still grow while writes are paused, for example when a slot migration
             // starts. This node may already be past the first reported offset.
             ManualFailoverState::CatchingUp(reported_offset) => offset > reported_offset,
-            ManualFailoverState::Ready | ManualFailoverState::HandingOver { .. } => false,
+            ManualFailoverState::WaitingForIndexes
+            | ManualFailoverState::Ready
+            | ManualFailoverState::HandingOver { .. } => false,
         };
         if is_newer {
             tracing::info!(
@@ -244,7 +252,13 @@ impl Cluster {
     pub(super) fn check_manual_failover(&mut self) {
         let (now, offset) = (self.now, self.repl.offset);
         let Some(failover) = &mut self.failover.manual else { return };
-        if now > failover.deadline {
+        if failover.state == ManualFailoverState::WaitingForIndexes {
+            if !self.repl.is_indexing
+                && self.start_manual_failover(now, FailoverMode::Coordinated).is_err()
+            {
+                self.end_manual_failover();
+            }
+        } else if now > failover.deadline {
             tracing::warn!("Manual failover timed out.");
             self.end_manual_failover();
         } else if failover.state == ManualFailoverState::CatchingUp(offset) {

@@ -292,6 +292,7 @@ impl Cluster {
                 is_loading: false,
                 is_promotable: true,
                 has_aof: false,
+                is_indexing: false,
             },
             failover: FailoverState::default(),
             primary: PrimaryState::default(),

@@ -385,6 +385,7 @@ impl BusHost for Server {
             is_streaming: data.is_streaming,
             is_loading: false,
             is_promotable: is_primary || !data.has_aof_error,
+            is_indexing: false,
             has_aof: self.setup.persistence != Persistence::None,
         }
     }

@@ -22,6 +22,8 @@ pub use self::reducer::Reducer;
 use crate::load::{Loader, load_all, lookup_steps};
 use crate::query::MatchedTerms;
 use crate::search::reverse_if;
+use crate::segment::Bitmap;
+use crate::strings::Strings;
 use crate::value::compare_numbers;
 use crate::view::Address;
 use crate::{
@@ -54,6 +56,8 @@ pub enum Step {
 /// [`Plan`](crate::Plan) evaluates the query, and must precede [`Aggregation::read`].
 #[derive(Debug, Default)]
 pub struct Aggregation {
+    /// The rows are read in several calls, so the shards of a cluster first return only their keys.
+    pub has_cursor: bool,
     /// One query, or the text and the vector side of a hybrid query.
     queries: Vec<Query>,
     fuser: Option<Fuser>,
@@ -73,6 +77,8 @@ pub struct Aggregation {
     rows: VecDeque<Row>,
     /// The number of stages that the shards have run.
     skipped_stages: usize,
+    /// Set if the shards have returned keys instead of contents. An address is then an index here.
+    remote_keys: Option<Strings>,
     /// The size of `rows`, and of the rows and terms that the stages keep.
     buffered_bytes: usize,
     /// Rows that have left the last stage.
@@ -102,6 +108,12 @@ enum Stage {
         count: usize,
         is_count_only: bool,
     },
+}
+
+impl Stage {
+    fn reads_document(&self) -> bool {
+        matches!(self, Self::Indexed(..) | Self::MatchedTerms(..) | Self::Load(..))
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -214,8 +226,17 @@ impl Aggregation {
             self.view = Some(view);
             return self.start_with(candidates, cx);
         }
+        let mut wanted = match self.leading_limit() {
+            Some((offset, count)) => offset.saturating_add(count),
+            None => usize::MAX,
+        };
+        let choose = &mut |_: &_, all: &Bitmap| {
+            let first = (wanted < all.len() as usize).then(|| all.iter().take(wanted).collect());
+            wanted = wanted.saturating_sub(all.len() as usize);
+            first
+        };
         let matches = &mut self.matches;
-        self.queries[0].visit(&view, self.scorer, cx, &mut |batch, cx| {
+        self.total = self.queries[0].visit(&view, self.scorer, cx, choose, &mut |batch, cx| {
             cx.retain(batch.docs.len() * size_of::<(Address, f64)>())?;
             let addresses = batch.docs.iter().map(|doc| Address { part: batch.part, doc: *doc });
             matches
@@ -226,8 +247,29 @@ impl Aggregation {
             let divisor = scorer.divisor(matches.iter().map(|it| it.1).fold(0.0, f64::max));
             matches.iter_mut().for_each(|it| it.1 /= divisor);
         }
-        (self.total, self.view) = (matches.len() as u64, Some(view));
+        self.view = Some(view);
         Ok(())
+    }
+
+    /// Returns the offset and the count of a limit that applies to the matches themselves, because
+    /// the stages before it neither drop nor reorder rows.
+    fn leading_limit(&mut self) -> Option<(&mut usize, usize)> {
+        let keeps_rows =
+            |it: &Stage| it.reads_document() || matches!(it, Stage::Evaluate(.., Some(_)));
+        let is_local = !self.needs_all_matches();
+        match self.stages.iter_mut().find(|it| !keeps_rows(it))? {
+            Stage::Limit { offset, count, .. } if is_local => Some((offset, *count)),
+            _ => None,
+        }
+    }
+
+    /// Drops the matches outside the [leading limit](Self::leading_limit), before anything is read.
+    fn skip_unused_matches(&mut self) {
+        if let Some((offset, count)) = self.leading_limit() {
+            let offset = std::mem::take(offset);
+            self.matches.drain(..offset.min(self.matches.len()));
+            self.matches.truncate(count);
+        }
     }
 
     /// Makes the best of some candidates the input.
@@ -262,7 +304,7 @@ impl Aggregation {
     /// # Errors
     ///
     /// [`Error::Invalid`] if an expression fails or at the memory limit. Otherwise those of the
-    /// host, and [`Error::Changed`]. The pipeline cannot continue after an error.
+    /// host. The pipeline cannot continue after an error.
     pub fn read(
         &mut self,
         count: usize,
@@ -306,7 +348,8 @@ impl Aggregation {
     /// Returns the approximate size of the rows and matches that are still to be read.
     pub fn heap_bytes(&self) -> usize {
         let rows = self.buffered_bytes + self.output.iter().map(Row::bytes).sum::<usize>();
-        rows + self.matches.capacity() * size_of::<(Address, f64)>()
+        rows + self.remote_keys.as_ref().map_or(0, Strings::heap_bytes)
+            + self.matches.capacity() * size_of::<(Address, f64)>()
     }
 
     /// Returns the next batch that leaves the first `depth` stages. It can be empty before the end.
@@ -339,6 +382,7 @@ impl Aggregation {
         }
         for index in first..depth {
             cx.charge(5 * rows.len())?;
+            self.read_remote(index, &mut rows, cx)?;
             self.transform(index, &mut rows, cx)?;
         }
         Ok(Some(rows))
@@ -463,6 +507,7 @@ impl Aggregation {
             Stage::Evaluate(expression, inputs, output) => {
                 let (mut kept, mut bytes) = (Vec::with_capacity(rows.len()), 0);
                 for mut row in rows.drain(..) {
+                    cx.charge(expression.text().len() / 8)?;
                     let mut peak = bytes;
                     let value =
                         expression.evaluate(&|index| row.get(inputs[index]), &mut |more| {

@@ -2,15 +2,20 @@
 //!
 //! A shard runs the stages that look at one row at a time. Of the next stage it runs what it can: it
 //! keeps its first rows for a sort or a limit, and partial results for groups. It also reads what the
-//! later stages need from its documents.
+//! later stages need from its documents. For a cursor or a deep page it returns keys instead, and reads
+//! those documents when their rows are needed.
 
+use std::collections::HashMap;
 use std::mem::{swap, take};
 
 use serde::{Deserialize, Serialize};
 
 use super::group::Group;
 use super::{Aggregation, Candidate, Row, Stage};
-use crate::{Context, Definition, Error, Plan, Query, Scorer, View, wire};
+use crate::plan::is_deep_page;
+use crate::strings::Strings;
+use crate::view::Address;
+use crate::{Context, Definition, Error, Name, Plan, Query, Scorer, View, wire};
 
 /// The result of one shard.
 #[derive(Default, Serialize, Deserialize)]
@@ -18,6 +23,8 @@ struct Part {
     total: u64,
     candidates: Vec<Candidate>,
     groups: Vec<Group>,
+    /// If reads are deferred, the keys and scores of the candidates, or of the matches.
+    keys: Vec<(Name, f64)>,
 }
 
 impl Plan for Aggregation {
@@ -32,13 +39,24 @@ impl Plan for Aggregation {
     }
 
     fn run(&mut self, view: View, cx: &mut Context<'_>) -> Result<(), Error> {
-        self.start(view, cx)
+        self.start(view, cx).map(|()| self.skip_unused_matches())
     }
 
     fn run_part(&mut self, view: View, cx: &mut Context<'_>) -> Result<Vec<u8>, Error> {
         let (split, mut part) = (self.split(), Part::default());
         let is_reduced = !self.needs_all_matches();
-        if let Some(fuser) = &self.fuser {
+        if let Some(split) = self.deferred_split() {
+            self.start(view.clone(), cx)?;
+            if matches!(self.stages.get(split), Some(Stage::Sort(..))) {
+                self.collect(split, true, &mut part, cx)?;
+                self.matches = part.candidates.iter().filter_map(|it| it.row.document).collect();
+            }
+            for (address, score) in &self.matches {
+                cx.charge(5).and_then(|()| cx.retain(view.key(*address).len()))?;
+                part.keys.push((view.key(*address).into(), *score));
+            }
+            return Ok(wire::encode(&Part { total: self.total, ..part }));
+        } else if let Some(fuser) = &self.fuser {
             part.candidates = fuser.candidates(&self.queries, &view, cx)?;
             self.view = Some(view);
         } else {
@@ -52,7 +70,30 @@ impl Plan for Aggregation {
         Ok(wire::encode(&part))
     }
 
+    fn read_part(&mut self, view: View, cx: &mut Context<'_>) -> Result<Vec<u8>, Error> {
+        let (split, mut found) = (self.deferred_split().ok_or_else(wire::malformed)?, Vec::new());
+        self.queries[0].visit(&view, None, cx, &mut |_, _| None, &mut |batch, _| {
+            let row = |doc: &_| Row {
+                document: Some((Address { part: batch.part, doc: *doc }, 0.0)),
+                ..Row::default()
+            };
+            found.extend(
+                batch.docs.iter().map(|doc| Candidate { row: row(doc), ..Candidate::default() }),
+            );
+            Ok(())
+        })?;
+        self.view = Some(view.clone());
+        let rows = self.prefetch(split, found, cx)?.into_iter().map(|it| it.row);
+        Ok(wire::encode(&Vec::from_iter(
+            rows.filter_map(|row| Some((view.key(row.document?.0), row))),
+        )))
+    }
+
     fn combine(&mut self, parts: &[&[u8]], cx: &mut Context<'_>) -> Result<(), Error> {
+        if let Some(split) = self.deferred_split() {
+            self.skipped_stages = split;
+            return self.combine_keys(parts, cx);
+        }
         self.skipped_stages = self.split();
         let (mut total, mut candidates) = (0u64, Vec::new());
         for part in parts {
@@ -73,7 +114,7 @@ impl Plan for Aggregation {
 
 impl Aggregation {
     /// Returns `true` if the input or its scores depend on the matches of the other shards.
-    fn needs_all_matches(&self) -> bool {
+    pub(super) fn needs_all_matches(&self) -> bool {
         self.queries.iter().any(|query| query.nearest().is_some())
             || self.scorer == Some(Scorer::Bm25StdNorm)
     }
@@ -83,6 +124,80 @@ impl Aggregation {
         let is_local =
             |it: &&Stage| !matches!(it, Stage::Group(..) | Stage::Sort(..) | Stage::Limit { .. });
         if self.needs_all_matches() { 0 } else { self.stages.iter().take_while(is_local).count() }
+    }
+
+    /// Replaces [`Aggregation::split`] if the shards read documents only on request.
+    fn deferred_split(&self) -> Option<usize> {
+        let split = self.split();
+        let (later, is_deep) = (
+            &self.stages[split..],
+            |it: &Stage| matches!(it, Stage::Limit { offset, count, .. } if is_deep_page(*offset, *count)),
+        );
+        if self.needs_all_matches()
+            || !self.has_cursor && !later.iter().any(is_deep)
+            || later.iter().any(|it| matches!(it, Stage::Group(..)))
+        {
+            return None;
+        }
+        Some(if matches!(later.first(), Some(Stage::Sort(..))) { split } else { 0 })
+    }
+
+    fn combine_keys(&mut self, parts: &[&[u8]], cx: &mut Context<'_>) -> Result<(), Error> {
+        let (mut total, mut candidates, mut keys) = (0u64, Vec::new(), Strings::default());
+        for part in parts {
+            let part: Part = wire::decode(part)?;
+            total = total.saturating_add(part.total);
+            let mut sorted = part.candidates.into_iter();
+            for (key, score) in part.keys {
+                cx.charge(5).and_then(|()| cx.retain(key.len() + size_of::<(Address, f64)>()))?;
+                let doc = keys.try_push(&key).ok_or_else(wire::malformed)?;
+                let document = (Address { part: 0, doc }, score);
+                match sorted.next() {
+                    Some(it) => candidates
+                        .push(Candidate { row: Row { document: Some(document), ..it.row }, ..it }),
+                    None => self.matches.push_back(document),
+                }
+            }
+        }
+        self.start_with(candidates, cx)?;
+        self.skip_unused_matches();
+        keys.shrink_to_fit();
+        self.matches.shrink_to_fit();
+        (self.total, self.remote_keys) = (total, Some(keys));
+        Ok(())
+    }
+
+    /// If reads were deferred and the stage `index` is the first to need them, fills
+    /// [`Row::prefetched`] from the shards. Drops the rows whose documents no longer match.
+    pub(super) fn read_remote(
+        &mut self,
+        index: usize,
+        rows: &mut Vec<Row>,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Error> {
+        let is_first = || {
+            (self.skipped_stages..=index).find(|it| self.stages[*it].reads_document())
+                == Some(index)
+        };
+        let Some(keys) = self.remote_keys.as_ref().filter(|_| !rows.is_empty() && is_first())
+        else {
+            return Ok(());
+        };
+        let key = |row: &Row| keys.get(row.document.unwrap_or_default().0.doc);
+        let (mut found, len_before) = (HashMap::new(), rows.len());
+        for part in cx.host.look_up(rows.iter().map(|row| key(row).into()).collect())? {
+            found.extend(wire::decode::<Vec<(Name, Row)>>(&part)?);
+        }
+        rows.retain_mut(|row| {
+            let Some(read) = found.remove(key(row)) else { return false };
+            row.prefetched = read.prefetched;
+            if !read.others.is_empty() {
+                row.others = read.others;
+            }
+            true
+        });
+        self.total = self.total.saturating_sub((len_before - rows.len()) as u64);
+        Ok(())
     }
 
     /// Passes the input through the first `split` stages, and if `is_reduced` through the next one.
@@ -137,13 +252,7 @@ impl Aggregation {
     ) -> Result<Vec<Candidate>, Error> {
         let later = self.stages.iter().enumerate().skip(split);
         let later = later.take_while(|it| !matches!(it.1, Stage::Group(..)));
-        let readers = Vec::from_iter(
-            later
-                .filter(|it| {
-                    matches!(it.1, Stage::Indexed(..) | Stage::MatchedTerms(..) | Stage::Load(..))
-                })
-                .map(|it| it.0),
-        );
+        let readers = Vec::from_iter(later.filter(|it| it.1.reads_document()).map(|it| it.0));
         let (mut rest, mut kept) = (candidates.into_iter().peekable(), Vec::new());
         while rest.peek().is_some() {
             let batch = Vec::from_iter(rest.by_ref().take(Context::FETCH_KEYS_MAX));

@@ -7,6 +7,7 @@ use super::pattern::Pattern;
 use super::{Kind, Node, Proximity, Query, Ranges, Scope, docs_in, proximity};
 use crate::geo::Point;
 use crate::segment::{Bitmap, Column, Doc, Posting, Segment, Terms, hash_key, to_bitmap, to_list};
+use crate::shape::Relation;
 use crate::view::Address;
 use crate::{Context, Error, View};
 
@@ -93,6 +94,13 @@ impl<'a> Evaluator<'a> {
             Kind::Or(operands) => {
                 let mut bytes = 0;
                 for operand in operands {
+                    // Most items of a long list are in other segments.
+                    if let Kind::Terms(scope @ Scope::Tag(_), Pattern::Exact(name)) = &operand.kind
+                        && scope.terms(self.segment).and_then(|it| it.find(name)).is_none()
+                    {
+                        cx.charge(3)?;
+                        continue;
+                    }
                     let operand = self.evaluate(operand, within, cx)?;
                     if !operand.docs.is_empty() {
                         bytes += operand.bytes();
@@ -187,6 +195,11 @@ impl<'a> Evaluator<'a> {
         matched.terms = pattern.expand(terms, cx)?;
         let (mut docs, doc_count) = (Vec::new(), within.len());
         for term in &matched.terms {
+            if let Some(set) = terms.set(*term) {
+                cx.charge(self.segment.len() as usize / 256)?;
+                matched.docs |= set & within;
+                continue;
+            }
             let cost = if scope.accepts_all() { Terms::search_cost } else { Terms::visit_cost };
             cx.charge(cost(terms, *term, doc_count))?;
             let mut accept = |it: Posting<'_>| docs.extend(scope.accepts(it).then_some(it.doc));
@@ -264,16 +277,21 @@ impl<'a> Evaluator<'a> {
             }
             Kind::Shape(field, relation, ref other) => {
                 let Some(column) = segment.column(field) else { return Ok(Bitmap::new()) };
-                for doc in within {
-                    for shape in &column.shapes[column.values_of(doc)] {
-                        let vertices = shape.vertex_count() + other.vertex_count();
-                        cx.charge(if shape.is_near(other) {
-                            vertices * (50 + vertices)
-                        } else {
-                            5
-                        })?;
-                        docs.extend(shape.has_relation(relation, other).then_some(doc));
-                    }
+                let mut indexes = Vec::new();
+                let near_max =
+                    if relation == Relation::Disjoint { 0 } else { within.len() as usize + 1 };
+                for index in column.shapes_near(other).take(near_max) {
+                    cx.charge(5).map(|()| indexes.push(index))?;
+                }
+                if indexes.len() == near_max {
+                    cx.charge(within.len() as usize)?;
+                    indexes = within.iter().flat_map(|doc| column.values_of(doc)).collect();
+                }
+                for index in indexes.into_iter().filter(|it| within.contains(column.docs[*it])) {
+                    let shape = &column.shapes[index];
+                    let vertices = shape.vertex_count() + other.vertex_count();
+                    cx.charge(if shape.is_near(other) { vertices * (50 + vertices) } else { 5 })?;
+                    docs.extend(shape.has_relation(relation, other).then_some(column.docs[index]));
                 }
             }
             _ => {}

@@ -23,7 +23,7 @@ use self::score::Scoring;
 pub use self::score::{Corpus, Scorer};
 use crate::geo::Point;
 use crate::search::TopK;
-use crate::segment::{Doc, to_list};
+use crate::segment::{Bitmap, Doc, Segment, to_list};
 use crate::shape::{Relation, Shape};
 use crate::value::compare_numbers;
 use crate::view::Address;
@@ -34,6 +34,8 @@ use crate::{Context, Definition, Error, Language, Name, View};
 pub struct QueryOptions<'a> {
     /// From 1 to 4. Dialect 1 has other precedences, and ignores unknown fields.
     pub dialect: u8,
+    /// A shorter prefix, suffix or infix matches nothing.
+    pub affix_bytes_min: usize,
     /// The names and values that `$name` refers to.
     pub parameters: Vec<(&'a [u8], &'a [u8])>,
     /// Words are not expanded to their stems.
@@ -63,6 +65,8 @@ pub struct Query {
     nearest: Option<(usize, usize)>,
     pub(crate) distances: Vec<Distance>,
     field_count: usize,
+    /// See [`Query::ranks_by_length`].
+    has_equal_terms: bool,
 }
 
 #[derive(Debug)]
@@ -123,6 +127,9 @@ struct Proximity {
 /// See [`Query::find_ranges`].
 type Ranges = Vec<Option<Vec<Address>>>;
 
+/// Chooses the sorted documents that a caller needs among the matches in a segment. `None` is all.
+type Choice<'a> = dyn FnMut(&Segment, &Bitmap) -> Option<Vec<Doc>> + 'a;
+
 /// The matches of a query in one part of a view.
 pub(crate) struct Batch {
     pub part: u32,
@@ -151,7 +158,10 @@ impl Query {
         text: &[u8],
         options: &QueryOptions<'_>,
     ) -> Result<Self, Error> {
-        parse::parse(definition, text, options)
+        let mut query = parse::parse(definition, text, options)?;
+        query.root.drop_short_affixes(options.affix_bytes_min);
+        query.has_equal_terms = definition.score_field.is_none() && query.root.has_equal_terms();
+        Ok(query)
     }
 
     /// Returns the length of the shortest start of the schema that has all fields of the query.
@@ -164,26 +174,30 @@ impl Query {
         if matches!(self.root.kind, Kind::All) && self.nearest.is_none() {
             return Ok(view.len());
         }
-        let mut count = 0;
-        self.visit(view, None, cx, &mut |batch, _| {
-            count += batch.docs.len() as u64;
-            Ok(())
-        })?;
-        Ok(count)
+        self.visit(view, None, cx, &mut |_, _| Some(Vec::new()), &mut |_, _| Ok(()))
+    }
+
+    /// Returns `true` if no match scores more than a shorter one, and matches of one length score the
+    /// same. That holds if all of them have the same terms once, as in a query for tags and ranges.
+    pub(crate) fn ranks_by_length(&self, scorer: Scorer) -> bool {
+        self.has_equal_terms && scorer.is_standard()
     }
 
     pub(crate) fn has_matches(&self, view: &View, cx: &mut Context<'_>) -> Result<bool, Error> {
         self.count(view, cx).map(|count| count > 0)
     }
 
-    /// Passes the matches of each part to `visit`, in the order of their writes.
+    /// Passes the chosen matches of each part to `visit`, in the order of their writes. Returns the
+    /// number of all matches.
     pub(crate) fn visit(
         &self,
         view: &View,
         scorer: Option<Scorer>,
         cx: &mut Context<'_>,
+        choose: &mut Choice<'_>,
         visit: &mut dyn FnMut(Batch, &mut Context<'_>) -> Result<(), Error>,
-    ) -> Result<(), Error> {
+    ) -> Result<u64, Error> {
+        let mut total = 0;
         let mut scoring = scorer.map(|scorer| Scoring::new(view, scorer, cx.corpus.clone()));
         let ranges = self.find_ranges(view, cx)?;
         let nearest = self.find_nearest(view, &ranges, cx)?;
@@ -200,8 +214,11 @@ impl Query {
             if matched.docs.is_empty() {
                 continue;
             }
-            cx.charge(matched.docs.len() as usize)?;
-            let docs = to_list(&matched.docs);
+            total += matched.docs.len();
+            cx.charge(matched.docs.len() as usize / 16)?;
+            let docs =
+                choose(&part.segment, &matched.docs).unwrap_or_else(|| to_list(&matched.docs));
+            cx.charge(docs.len())?;
             let scores = match &mut scoring {
                 None => Vec::new(),
                 // Redis gives no score to the neighbors among all documents.
@@ -212,7 +229,7 @@ impl Query {
             };
             visit(Batch { part: index, docs, scores }, cx)?;
         }
-        Ok(())
+        Ok(total)
     }
 
     /// Returns the `count` matches with the highest scores, best first.
@@ -225,12 +242,18 @@ impl Query {
         let mut best = TopK::new(count, |a: &(f64, Address), b: &(f64, Address)| {
             compare_numbers(b.0, a.0).then(a.1.cmp(&b.1))
         });
-        self.visit(view, Some(scorer), cx, &mut |Batch { part, docs, scores }, _| {
-            docs.into_iter()
-                .zip(scores)
-                .for_each(|(doc, it)| best.push((it, Address { part, doc })));
-            Ok(())
-        })?;
+        self.visit(
+            view,
+            Some(scorer),
+            cx,
+            &mut |_, _| None,
+            &mut |Batch { part, docs, scores }, _| {
+                docs.into_iter()
+                    .zip(scores)
+                    .for_each(|(doc, it)| best.push((it, Address { part, doc })));
+                Ok(())
+            },
+        )?;
         Ok(best.finish())
     }
 
@@ -315,6 +338,39 @@ impl Node {
             Kind::Not(_) if !are_all => Vec::new(),
             _ => self.operands().iter().flat_map(|it| it.terms(are_all)).collect(),
         }
+    }
+
+    fn has_equal_terms(&self) -> bool {
+        (0.0..1e9).contains(&self.weight)
+            && match &self.kind {
+                Kind::Terms(scope, pattern) => {
+                    matches!((scope, pattern), (Scope::Tag(_), Pattern::Exact(_)))
+                }
+                Kind::Or(operands) if operands.len() > 1 => false,
+                Kind::And(operands, _) | Kind::Or(operands) => {
+                    operands.iter().all(Self::has_equal_terms)
+                }
+                Kind::Optional(_) => false,
+                Kind::All
+                | Kind::Nothing
+                | Kind::Range { .. }
+                | Kind::Circle { .. }
+                | Kind::Within(_)
+                | Kind::Shape(..)
+                | Kind::Missing(_)
+                | Kind::Keys(_)
+                | Kind::Not(_) => true,
+            }
+    }
+
+    fn drop_short_affixes(&mut self, bytes_min: usize) {
+        if let Kind::Terms(_, Pattern::Prefix(it) | Pattern::Suffix(it) | Pattern::Infix(it)) =
+            &self.kind
+            && it.len() < bytes_min
+        {
+            self.kind = Kind::Nothing;
+        }
+        self.operands_mut().iter_mut().for_each(|it| it.drop_short_affixes(bytes_min));
     }
 
     fn ignore_tags(&mut self) {

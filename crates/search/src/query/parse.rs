@@ -99,7 +99,13 @@ pub(super) fn parse(
         root = Some(Kind::And(conditions, Proximity::default()).into());
     }
     let Parser { distances, field_count, .. } = parser;
-    Ok(Query { root: root.unwrap_or(Kind::Nothing.into()), nearest, distances, field_count })
+    Ok(Query {
+        root: root.unwrap_or(Kind::Nothing.into()),
+        nearest,
+        distances,
+        field_count,
+        has_equal_terms: false,
+    })
 }
 
 impl<'a> Parser<'a> {
@@ -327,7 +333,7 @@ impl<'a> Parser<'a> {
         };
         if edits > 0 {
             (0..edits).try_for_each(|_| self.scanner.expect("%"))?;
-            return Pattern::fuzzy(word, edits as u8).map(Some);
+            return Pattern::fuzzy(word, edits).map(Some);
         }
         Ok(Some(match (has_start, !self.scanner.eat_adjacent("*")) {
             (true, true) => Pattern::Exact(word),

@@ -1,10 +1,5 @@
 //! Finds the terms of a dictionary that match a pattern.
 
-use std::fmt;
-use std::sync::OnceLock;
-
-use levenshtein_automata::{DFA, Distance, LevenshteinAutomatonBuilder, SINK_STATE};
-use memchr::memmem::Finder;
 use smallvec::SmallVec;
 
 use crate::error::invalid;
@@ -12,10 +7,7 @@ use crate::segment::Terms;
 use crate::text::starts_with_escape;
 use crate::{Context, Error};
 
-/// A shorter prefix, suffix or infix matches nothing, as in Redis.
-const AFFIX_BYTES_MIN: usize = 2;
-
-/// The automaton of a word grows with its length.
+/// A comparison takes time proportional to the square of the length.
 const FUZZY_BYTES_MAX: usize = 100;
 
 #[derive(Debug)]
@@ -38,11 +30,10 @@ pub(crate) enum Piece {
 }
 
 /// The words within a Levenshtein distance of `word`.
+#[derive(Debug)]
 pub(crate) struct Fuzzy {
     pub word: String,
-    edits: u8,
-    /// Built on first use, which is too slow for a worker.
-    automaton: OnceLock<DFA>,
+    edits: usize,
 }
 
 impl Pattern {
@@ -60,98 +51,95 @@ impl Pattern {
         Self::Wildcard(pieces)
     }
 
-    /// `edits` is from 1 to 3.
-    pub(super) fn fuzzy(word: Vec<u8>, edits: u8) -> Result<Self, Error> {
+    pub(crate) fn fuzzy(word: Vec<u8>, edits: usize) -> Result<Self, Error> {
         let word = String::from_utf8(word).ok().filter(|word| word.len() <= FUZZY_BYTES_MAX);
         let invalid = || invalid!("A fuzzy term must be UTF-8 of at most {FUZZY_BYTES_MAX} bytes");
-        let (word, automaton) = (word.ok_or_else(invalid)?, OnceLock::new());
-        Ok(Self::Fuzzy(Box::new(Fuzzy { word, edits, automaton })))
+        Ok(Self::Fuzzy(Box::new(Fuzzy { word: word.ok_or_else(invalid)?, edits })))
     }
 
     /// Returns `true` if the pattern matches a term.
     pub(crate) fn matches(&self, name: &[u8]) -> bool {
         match self {
             Self::Exact(word) => name == word,
-            Self::Prefix(it) | Self::Suffix(it) | Self::Infix(it) if it.len() < AFFIX_BYTES_MIN => {
-                false
-            }
             Self::Prefix(prefix) => name.starts_with(prefix),
             Self::Suffix(suffix) => name.ends_with(suffix),
             Self::Infix(infix) => memchr::memmem::find(name, infix).is_some(),
             Self::Wildcard(pieces) => matches_wildcard(pieces, name),
-            // Without an automaton, the pattern has had no part in the result.
-            Self::Fuzzy(fuzzy) => fuzzy.automaton.get().is_some_and(|it| accepts(it, name)),
+            Self::Fuzzy(fuzzy) => fuzzy.matches(name),
         }
     }
 
     /// Returns the cost of [`Pattern::matches`] for every eight bytes of a term.
     pub(crate) fn steps(&self) -> usize {
-        if let Self::Wildcard(pieces) = self { 1 + pieces.len() } else { 1 }
+        match self {
+            Self::Wildcard(pieces) => 1 + pieces.len(),
+            Self::Fuzzy(fuzzy) => 1 + fuzzy.word.len(),
+            _ => 1,
+        }
     }
 
     /// Returns all matching terms.
-    pub(super) fn expand(
+    pub(crate) fn expand(
         &self,
         terms: &Terms,
         cx: &mut Context<'_>,
     ) -> Result<SmallVec<[u32; 2]>, Error> {
-        let mut scan = |prefix: &[u8], steps_per_byte: usize, matches: &dyn Fn(&[u8]) -> bool| {
-            let mut found = SmallVec::new();
-            for term in terms.with_prefix(prefix) {
-                let name = terms.name(term);
-                cx.charge(2 + name.len() * steps_per_byte / 8)?;
-                found.extend(matches(name).then_some(term));
+        let candidates = match self {
+            Self::Exact(name) => return Ok(terms.find(name).into_iter().collect()),
+            Self::Prefix(prefix) => {
+                let found = terms.with_prefix(prefix);
+                return cx.charge(2 * found.len()).map(|()| found.collect());
             }
-            Ok(found)
-        };
-        match self {
-            Self::Exact(name) => Ok(terms.find(name).into_iter().collect()),
-            Self::Prefix(it) | Self::Suffix(it) | Self::Infix(it) if it.len() < AFFIX_BYTES_MIN => {
-                Ok(SmallVec::new())
-            }
-            Self::Prefix(prefix) => scan(prefix, 0, &|_| true),
-            Self::Suffix(suffix) => scan(b"", 0, &|name| name.ends_with(suffix)),
-            Self::Infix(infix) => {
-                let finder = Finder::new(infix);
-                scan(b"", 1, &|name| finder.find(name).is_some())
-            }
+            Self::Infix(text) => return terms.containing(text, cx).map(Into::into),
+            Self::Suffix(text) => terms.containing(text, cx)?,
             Self::Wildcard(pieces) => {
-                let literal =
-                    |it: &Piece| if let Piece::Byte(byte) = it { Some(*byte) } else { None };
-                let prefix: Vec<u8> = pieces.iter().map_while(literal).collect();
-                scan(&prefix, pieces.len(), &|name| matches_wildcard(pieces, name))
+                let byte = |it: &Piece| if let Piece::Byte(byte) = it { Some(*byte) } else { None };
+                let text = |run: &[Piece]| Vec::from_iter(run.iter().map_while(byte));
+                let longest = pieces.split(|it| byte(it).is_none()).max_by_key(|run| run.len());
+                match (text(pieces), text(longest.unwrap_or_default())) {
+                    (prefix, longest) if 2 * prefix.len() < longest.len() => {
+                        terms.containing(&longest, cx)?
+                    }
+                    (prefix, _) => terms.with_prefix(&prefix).collect(),
+                }
             }
-            Self::Fuzzy(fuzzy) => match fuzzy.automaton.get() {
-                Some(automaton) => scan(b"", 1, &|name| accepts(automaton, name)),
-                None => fuzzy.build(cx).and_then(|()| self.expand(terms, cx)),
-            },
+            Self::Fuzzy(fuzzy) => fuzzy.candidates(terms, cx)?,
+        };
+        let mut found = SmallVec::new();
+        for term in candidates {
+            let name = terms.name(term);
+            cx.charge(2 + name.len() * self.steps() / 8)?;
+            found.extend(self.matches(name).then_some(term));
         }
+        Ok(found)
     }
 }
 
 impl Fuzzy {
-    fn build(&self, cx: &mut Context<'_>) -> Result<(), Error> {
-        static BUILDERS: [OnceLock<LevenshteinAutomatonBuilder>; 3] =
-            [const { OnceLock::new() }; 3];
-        cx.host.poll()?;
-        let builder = BUILDERS[usize::from(self.edits) - 1]
-            .get_or_init(|| LevenshteinAutomatonBuilder::new(self.edits, false));
-        let automaton = self.automaton.get_or_init(|| builder.build_dfa(&self.word));
-        cx.retain(automaton.num_states() * 256 * size_of::<u32>())
+    fn matches(&self, name: &[u8]) -> bool {
+        // An edit changes the length by at most one character.
+        let width = if self.word.is_ascii() && name.is_ascii() { 1 } else { 4 };
+        self.word.len().abs_diff(name.len()) <= width * self.edits
+            && str::from_utf8(name)
+                .is_ok_and(|name| strsim::levenshtein(&self.word, name) <= self.edits)
     }
-}
 
-impl fmt::Debug for Fuzzy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} within {} edits", self.word, self.edits)
+    /// Returns the terms that may match, in order. Of one more part of the word than there are edits,
+    /// a match has at least one unchanged. If that is only the first, it is at the start.
+    fn candidates(&self, terms: &Terms, cx: &mut Context<'_>) -> Result<Vec<u32>, Error> {
+        let starts =
+            Vec::from_iter(self.word.char_indices().map(|it| it.0).chain([self.word.len()]));
+        let bound = |part: usize| starts[part * (starts.len() - 1) / (self.edits + 1)];
+        let part = |number: usize| &self.word.as_bytes()[bound(number)..bound(number + 1)];
+        let mut found = Vec::from_iter(terms.with_prefix(part(0)));
+        for number in (1..=self.edits).filter(|_| !part(0).is_empty()) {
+            found.extend(terms.containing(part(number), cx)?);
+        }
+        cx.charge(found.len())?;
+        found.sort_unstable();
+        found.dedup();
+        Ok(found)
     }
-}
-
-fn accepts(automaton: &DFA, name: &[u8]) -> bool {
-    let step =
-        |state, byte: &u8| Some(automaton.transition(state, *byte)).filter(|it| *it != SINK_STATE);
-    let state = name.iter().try_fold(automaton.initial_state(), step);
-    state.is_some_and(|state| matches!(automaton.distance(state), Distance::Exact(_)))
 }
 
 /// Takes time proportional to the product of the lengths at most.

@@ -59,8 +59,8 @@ impl<'d> SegmentBuilder<'d> {
         }
     }
 
-    /// Adds the document of a key that has not been added yet.
-    pub(crate) fn add(&mut self, key: &[u8], document: &Extracted<'_>) {
+    /// Adds the document of a key that has not been added yet, and returns its number.
+    pub(crate) fn add(&mut self, key: &[u8], document: &Extracted<'_>) -> Doc {
         let doc = self.segment.keys.push(key);
         self.input_bytes += key.len() + size_of::<Norms>();
         let norms = Norms { length: 0.0, frequency_max: 0.0, score: document.score };
@@ -82,8 +82,7 @@ impl<'d> SegmentBuilder<'d> {
         let segment = &mut self.segment;
         segment.digests.push(document.digest);
         segment.norms.push(state.norms);
-        segment.expiries.extend(document.expires_at_ms.map(|at| (at, doc)));
-        segment.stale_times.extend(document.stale_at_ms.map(|at| (at, doc)));
+        doc
     }
 
     /// Returns `None` if no document has been added.

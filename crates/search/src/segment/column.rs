@@ -3,12 +3,17 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use rstar::RTree;
+use rstar::primitives::{GeomWithData, Rectangle};
 use tsubame_base::sys::size_class;
 use tsubame_hnsw::Vector;
 
 use super::{Bitmap, Doc, Terms};
 use crate::shape::Shape;
 use crate::strings::{Interner, allocated_bytes};
+
+/// The bounding box of a shape, and its index.
+type ShapeBox = GeomWithData<Rectangle<[f64; 3]>, u32>;
 
 /// Only the members for the type of the field are used. A document can have several values.
 #[derive(Debug, Default)]
@@ -24,7 +29,8 @@ pub(crate) struct Column {
     /// Shared with the graph, and with other versions of the document.
     pub vectors: Vec<Arc<Vector>>,
     pub shapes: Vec<Arc<Shape>>,
-    /// The indexes of `numbers`, ordered by their values.
+    boxes: Option<Box<RTree<ShapeBox>>>,
+    /// The indexes of `numbers`, ordered by their values and then by index.
     order: Vec<u32>,
     /// For `SORTABLE` strings, the number of the sort key of each document.
     pub sort_numbers: Vec<u32>,
@@ -68,6 +74,19 @@ impl Column {
         self.sort_keys.strings.get(*self.sort_numbers.get(doc as usize)?).get(1..)
     }
 
+    /// Iterates over the documents with a number, by their first one and then by document.
+    pub(crate) fn by_number(&self) -> impl DoubleEndedIterator<Item = Doc> {
+        let indexes = self.order.iter().map(|index| *index as usize);
+        indexes.filter(|it| *it == 0 || self.docs[it - 1] != self.docs[*it]).map(|it| self.docs[it])
+    }
+
+    /// Iterates over the indexes of the shapes whose bounding boxes touch that of `other`.
+    pub(crate) fn shapes_near(&self, other: &Shape) -> impl Iterator<Item = usize> {
+        let near =
+            self.boxes.iter().flat_map(|it| it.locate_in_envelope_intersecting(other.envelope()));
+        near.map(|it| it.data as usize)
+    }
+
     /// Returns the bound of [`Column::sort_numbers`].
     pub(crate) fn sort_key_count(&self) -> usize {
         self.sort_keys.strings.len() as usize
@@ -89,12 +108,19 @@ impl Column {
         self.sort_numbers.push(self.sort_keys.intern(&marked));
     }
 
-    pub(super) fn seal(&mut self) {
-        let mut pairs: Vec<(f64, u32)> = self.numbers.iter().copied().zip(0..).collect();
-        pairs.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
+    pub(super) fn seal(&mut self, doc_count: Doc) {
+        // The sum turns -0 into 0.
+        let mut pairs: Vec<(f64, u32)> = self.numbers.iter().map(|it| it + 0.0).zip(0..).collect();
+        pairs.sort_unstable_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)));
         self.order = pairs.iter().map(|pair| pair.1).collect();
         self.shapes.shrink_to_fit();
-        self.tags.seal();
+        let boxes = self
+            .shapes
+            .iter()
+            .zip(0..)
+            .map(|(it, index)| ShapeBox::new(it.envelope().into(), index));
+        self.boxes = (!self.shapes.is_empty()).then(|| RTree::bulk_load(boxes.collect()).into());
+        self.tags.seal_tags(doc_count);
         self.docs.shrink_to_fit();
         self.numbers.shrink_to_fit();
         self.longitudes.shrink_to_fit();
@@ -124,6 +150,10 @@ impl Column {
             + allocated_bytes(&self.numbers)
             + allocated_bytes(&self.longitudes)
             + self.vector_bytes()
-            + self.shapes.iter().map(|shape| 24 + shape.heap_bytes()).sum::<usize>()
+            + self
+                .shapes
+                .iter()
+                .map(|shape| 24 + 2 * size_of::<ShapeBox>() + shape.heap_bytes())
+                .sum::<usize>()
     }
 }

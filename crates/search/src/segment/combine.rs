@@ -20,9 +20,6 @@ impl Segment {
                 combined.digests.push(segment.digests[doc as usize]);
                 combined.norms.push(segment.norms[doc as usize]);
             }
-            let renumber = |(at, doc): &(u64, Doc)| Some((*at, new_number(&numbers, *doc)?));
-            combined.expiries.extend(segment.expiries.iter().filter_map(renumber));
-            combined.stale_times.extend(segment.stale_times.iter().filter_map(renumber));
             (segment, numbers)
         };
         let inputs: Vec<Input<'_>> = inputs.map(add_documents).collect();

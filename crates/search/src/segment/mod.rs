@@ -6,6 +6,7 @@ mod build;
 mod column;
 mod combine;
 mod terms;
+mod trigrams;
 
 use std::sync::OnceLock;
 
@@ -23,6 +24,9 @@ use crate::strings::{Strings, allocated_bytes, hasher};
 /// The number of a document in its segment.
 pub(crate) type Doc = u32;
 
+/// A segment with fewer documents has no structures that only save time.
+const LARGE_DOCS_MIN: Doc = 128;
+
 #[derive(Debug, Default)]
 pub(crate) struct Segment {
     pub keys: Strings,
@@ -30,10 +34,8 @@ pub(crate) struct Segment {
     /// The digest of the indexed values of each document.
     pub digests: Vec<u64>,
     pub norms: Vec<Norms>,
-    /// The times at which keys expire, in Unix milliseconds. Sorted.
-    pub expiries: Vec<(u64, Doc)>,
-    /// The times at which a field of a hash expires. Sorted.
-    pub stale_times: Vec<(u64, Doc)>,
+    /// The documents by their length, and then by number. Empty in a small segment.
+    pub by_length: Vec<Doc>,
     /// The words of all text fields.
     pub text: Terms,
     /// One item per field that the schema had when the segment was built.
@@ -86,18 +88,21 @@ impl Segment {
         let mut by_key = HashTable::with_capacity(self.len() as usize);
         (0..self.len()).for_each(|doc| _ = by_key.insert_unique(hash(&doc), doc, hash));
         self.by_key = by_key;
-        self.expiries.sort_unstable();
-        self.stale_times.sort_unstable();
+        if self.len() >= LARGE_DOCS_MIN {
+            let mut pairs =
+                Vec::from_iter(self.norms.iter().map(|it| it.length.to_bits()).zip(0..));
+            pairs.sort_unstable();
+            self.by_length = pairs.iter().map(|pair| pair.1).collect();
+        }
         self.keys.shrink_to_fit();
         self.text.seal();
-        self.columns.iter_mut().for_each(Column::seal);
+        self.columns.iter_mut().for_each(|column| column.seal(self.keys.len()));
         self.bytes = size_class(size_of::<Self>())
             + self.keys.heap_bytes()
             + size_class(self.by_key.allocation_size())
             + shrink(&mut self.digests)
             + shrink(&mut self.norms)
-            + shrink(&mut self.expiries)
-            + shrink(&mut self.stale_times)
+            + shrink(&mut self.by_length)
             + shrink(&mut self.columns)
             + self.text.heap_bytes()
             + self.columns.iter().map(Column::heap_bytes).sum::<usize>();

@@ -2,12 +2,21 @@
 
 use std::ops::Range;
 
+use hashbrown::HashTable;
+use memchr::memmem::Finder;
+use tsubame_base::sys::size_class;
+
 use super::block::{BLOCK_DOCS, Block, PADDING, Posting, PostingsWriter};
-use super::{Bitmap, Doc, to_list};
+use super::trigrams::Trigrams;
+use super::{Bitmap, Doc, LARGE_DOCS_MIN, hash_key, to_bitmap, to_list};
 use crate::strings::{Strings, allocated_bytes};
+use crate::{Context, Error};
 
 /// A search for each item of a list is faster than a merge, if the other one is this much longer.
 const SEARCH_RATIO: usize = 8;
+
+/// A tag is frequent if one in this many documents has it.
+const FREQUENT_DIVISOR: u32 = 8;
 
 /// The numbers of this many documents are decoded in one [step](crate::Context::STEPS_PER_POLL).
 const DOCS_PER_STEP: usize = 4;
@@ -22,6 +31,13 @@ pub(crate) struct Terms {
     counts: Vec<u32>,
     /// Sorted.
     skips: Vec<Skip>,
+    /// The sum of `counts`.
+    posting_count: u64,
+    trigrams: Trigrams,
+    /// Only for the tags of a large segment, because a query may list hundreds of IDs.
+    by_name: HashTable<u32>,
+    /// The documents of the frequent tags. Sorted by term.
+    sets: Vec<(u32, Bitmap)>,
 }
 
 /// The start of a block other than the first one of its term.
@@ -52,10 +68,13 @@ impl Terms {
     }
 
     pub(crate) fn posting_count(&self) -> u64 {
-        self.counts.iter().map(|count| u64::from(*count)).sum()
+        self.posting_count
     }
 
     pub(crate) fn find(&self, name: &[u8]) -> Option<u32> {
+        if !self.by_name.is_empty() {
+            return self.by_name.find(hash_key(name), |term| self.name(*term) == name).copied();
+        }
         let term = self.names.partition_point(|it| it < name);
         (term < self.len() && self.name(term) == name).then_some(term)
     }
@@ -63,6 +82,24 @@ impl Terms {
     pub(crate) fn with_prefix(&self, prefix: &[u8]) -> Range<u32> {
         let start = self.names.partition_point(|it| it < prefix);
         start..self.names.partition_point(|it| it < prefix || it.starts_with(prefix))
+    }
+
+    /// Returns the terms that contain a text, in order.
+    pub(crate) fn containing(&self, text: &[u8], cx: &mut Context<'_>) -> Result<Vec<u32>, Error> {
+        if text.is_empty() {
+            return cx.charge(self.len() as usize).map(|()| (0..self.len()).collect());
+        }
+        let (finder, mut found) = (Finder::new(text), Vec::new());
+        for range in self.trigrams.candidates(text, self.len()) {
+            cx.charge(2 + self.names.bytes_in(&range) / 16)?;
+            self.names.find_all(range, &finder, &mut found);
+        }
+        Ok(found)
+    }
+
+    /// Returns the documents of a term, if they are stored as a set.
+    pub(crate) fn set(&self, term: u32) -> Option<&Bitmap> {
+        self.sets.binary_search_by_key(&term, |it| it.0).ok().map(|index| &self.sets[index].1)
     }
 
     /// Returns the steps for finding `doc_count` documents among those of a term.
@@ -144,6 +181,7 @@ impl Terms {
             return;
         }
         let term = self.names.push(name);
+        self.posting_count += writer.doc_count() as u64;
         self.counts.push(writer.doc_count() as u32);
         self.postings.push_with(|out| {
             let start = out.len();
@@ -164,11 +202,42 @@ impl Terms {
         self.postings.shrink_to_fit();
         self.counts.shrink_to_fit();
         self.skips.shrink_to_fit();
+        self.trigrams = Trigrams::new(&self.names);
+    }
+
+    /// Like [`Terms::seal`], for the tags of a segment with `doc_count` documents.
+    pub(super) fn seal_tags(&mut self, doc_count: Doc) {
+        self.seal();
+        if doc_count < LARGE_DOCS_MIN {
+            return;
+        }
+        let hash = |term: &u32| hash_key(self.names.get(*term));
+        self.by_name.reserve(self.names.len() as usize, hash);
+        (0..self.names.len())
+            .for_each(|term| _ = self.by_name.insert_unique(hash(&term), term, hash));
+        let set = |term| {
+            let mut docs = Vec::new();
+            self.visit(term, |posting| docs.push(posting.doc));
+            (term, to_bitmap(docs, doc_count))
+        };
+        self.sets = (0..self.len())
+            .filter(|it| self.count(*it) >= doc_count / FREQUENT_DIVISOR)
+            .map(set)
+            .collect();
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
         let lists = allocated_bytes(&self.counts) + allocated_bytes(&self.skips);
-        self.names.heap_bytes() + self.postings.heap_bytes() + lists
+        let sets = self.sets.iter().map(|it| it.1.serialized_size()).sum::<usize>()
+            + allocated_bytes(&self.sets);
+        let table =
+            if self.by_name.is_empty() { 0 } else { size_class(self.by_name.allocation_size()) };
+        self.names.heap_bytes()
+            + self.postings.heap_bytes()
+            + self.trigrams.heap_bytes()
+            + lists
+            + sets
+            + table
     }
 }
 

@@ -12,6 +12,7 @@ use crate::*;
 
 mod graphs;
 mod shards;
+mod shortcuts;
 
 const SCHEMA: &str = "SCHEMA t TEXT NOSTEM u TEXT NOSTEM WEIGHT 2 g TAG INDEXMISSING n NUMERIC \
     s TAG SORTABLE v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
@@ -257,9 +258,6 @@ fn document_that_changes_after_the_view_is_checked_again() {
     keys.write(view.clone(), vec![doc("a", "bb"), doc("b", "aa bb")]);
     let mut search = Search { limit: 2, properties: None, ..request(&view, "aa", None) };
     let cx = &mut Context::new(&mut keys, usize::MAX);
-    assert_eq!(search.run(view.clone(), cx).map(drop), Err(Error::Changed));
-
-    cx.accepts_changes = true;
     let Page { total, hits, .. } = search.run(view, cx).expect("changes are accepted");
     let found: Vec<_> = hits.iter().map(|hit| (&*hit.key, hit.properties[0].1.clone())).collect();
     assert_eq!(found, [(&b"b"[..], Value::text(b"aa bb")), (b"c", Value::text(b"aa"))]);
@@ -397,5 +395,33 @@ fn groups_from_columns_are_the_same_as_groups_from_rows() {
                 .expect("rows")
         });
         assert_eq!(columns, rows, "{by}");
+    }
+}
+
+#[test]
+fn expiry_times_change_in_place_also_during_a_merge() {
+    let (rng, mut keys) = (&mut StdRng::seed_from_u64(5), Keys::default());
+    let (mut view, mut running) = (empty_view(SCHEMA), None::<Merge>);
+    let mut model = Vec::<(String, Option<u64>)>::new();
+    for _ in 0..100 {
+        let mut changes = Vec::new();
+        for number in rand::seq::index::sample(rng, 1000, 40) {
+            let (key, expires_at_ms) =
+                (format!("k{number}"), rng.random_bool(0.7).then(|| rng.random_range(0..100)));
+            let source = hash(&[("t", "aa")]).filter(|_| rng.random_bool(0.8));
+            match (model.iter().position(|it| it.0 == key), &source) {
+                (Some(at), Some(_)) => model[at].1 = expires_at_ms,
+                (Some(at), None) => _ = model.remove(at),
+                (None, _) => model.extend(source.is_some().then(|| (key.clone(), expires_at_ms))),
+            }
+            changes.push((key, source.map(|it| Source { expires_at_ms, ..it })));
+        }
+        view = keys.write(view, changes);
+        view = running.take().into_iter().fold(view, |view, merge| view.with_merged(merge.run()));
+        running = view.next_merge(None);
+        let (now_ms, cx) = (rng.random_range(0..30), &mut Context::new(&mut keys, usize::MAX));
+        let expected = model.iter().filter(|it| it.1.is_none_or(|at| at > now_ms));
+        let current = view.clone().without_expired(now_ms, cx).expect("the host does not fail");
+        assert!(current.keys().eq(expected.map(|it| it.0.as_bytes())));
     }
 }

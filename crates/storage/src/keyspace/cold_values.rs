@@ -28,6 +28,12 @@ pub enum Promotion {
     Never,
 }
 
+impl Promotion {
+    fn admits(self, was_read: bool) -> bool {
+        self == Self::Always || self == Self::OnSecondRead && was_read
+    }
+}
+
 /// What an executor does with the values that its commands have loaded.
 #[derive(Debug, Default)]
 pub struct LoadedValues {
@@ -125,15 +131,36 @@ impl Keyspace<'_> {
         }
         drop(stub);
         self.db_for_key_mut(db, key).index_change(key.id());
-        let is_promoted = match self.effects.cold_values.promotion {
-            Promotion::Always => true,
-            Promotion::OnSecondRead => was_read,
-            Promotion::Never => false,
-        };
-        if !is_promoted || tier.demotes_all() {
+        if !self.effects.cold_values.promotion.admits(was_read) || tier.demotes_all() {
             self.unload_at_commit(key);
         }
         Ok(())
+    }
+
+    /// With tiered storage, counts the reading of a copy of a value as an access. If the value should
+    /// return to memory, requests its record for [`Keyspace::promote_value`].
+    pub fn record_copy_read(&mut self, key: &Key<'_>, fetches: Option<&mut Fetches>) {
+        let Some(tier) = self.store.tier.filter(|tier| !tier.demotes_all()) else { return };
+        let (access, promotion) = (self.access_clock(), self.effects.cold_values.promotion);
+        let Some(mut entry) = self.db_for_key_mut(self.db, key).find_to_move(key) else { return };
+        entry.record_access(|bits| access.after_access(bits));
+        match entry.stub_location().zip(fetches) {
+            Some((location, fetches)) if promotion.admits(entry.was_read()) => {
+                fetches.request(tier, location)
+            }
+            Some(_) => entry.set_was_read(true),
+            None => {}
+        }
+        drop(entry);
+        self.db_for_key_mut(self.db, key).close_entry(Some(key));
+    }
+
+    /// Loads a cold value if `fetches` has its record, and no transaction owns its key.
+    pub fn promote_value(&mut self, key: &Key<'_>, fetches: &mut Fetches) {
+        if !self.is_locked(key.id()) && self.cold_location(key).is_some_and(|it| fetches.has(it)) {
+            // After a failed read, the value stays cold.
+            _ = self.load_value(key, Some(fetches));
+        }
     }
 
     /// Like [`Keyspace::load_value`] for the keys that `visit_keys` passes to its argument. It

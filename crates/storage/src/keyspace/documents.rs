@@ -1,10 +1,15 @@
 //! Records which keys a section has changed, for the search indexes. They are outside the shards,
 //! and read the new values when the section commits. See `docs/internals/search.md`.
 
+use std::collections::HashSet;
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::RwLock;
 use tsubame_base::protocol::OwnedArgs;
 
+use super::entry::Entry;
 use super::key::Key;
 use super::view::Keyspace;
 
@@ -25,6 +30,42 @@ pub struct ChangedDocuments {
     hidden: Vec<(Range<usize>, Option<usize>)>,
     /// The length of `keys` at the start of the running transaction.
     undo_start: Option<usize>,
+    /// The hashes of the first `hashed_count` names. Filled only while there are readers.
+    hashes: HashSet<u64>,
+    hashed_count: usize,
+}
+
+/// A running query that needs documents as they were when it started.
+pub trait DocumentReader: Send + Sync {
+    /// Receives the committed entry of a key that is about to change. Its shard is latched.
+    fn before_write(&self, entry: &Entry);
+}
+
+/// The registered readers. Commands, expiry and eviction report to them. A reader must learn of any
+/// other change from its commit.
+#[derive(Default)]
+pub struct DocumentReaders {
+    has_any: AtomicBool,
+    all: RwLock<Vec<Arc<dyn DocumentReader>>>,
+}
+
+impl DocumentReaders {
+    #[inline]
+    pub fn has_any(&self) -> bool {
+        self.has_any.load(Ordering::Relaxed)
+    }
+
+    pub fn add(&self, reader: Arc<dyn DocumentReader>) {
+        let mut all = self.all.write();
+        all.push(reader);
+        self.has_any.store(true, Ordering::Relaxed);
+    }
+
+    pub fn remove(&self, reader: &dyn DocumentReader) {
+        let mut all = self.all.write();
+        all.retain(|it| !std::ptr::addr_eq(Arc::as_ptr(it), reader));
+        self.has_any.store(!all.is_empty(), Ordering::Relaxed);
+    }
 }
 
 /// A change to the whole database. A flush outweighs a swap.
@@ -92,17 +133,51 @@ impl ChangedDocuments {
         }
     }
 
+    fn contains(&mut self, key: &Key<'_>) -> bool {
+        let names = self.keys.view();
+        let first = std::mem::replace(&mut self.hashed_count, names.len());
+        self.hashes.extend((first..names.len()).map(|at| Key::new(names.at(at)).hash));
+        self.hashes.contains(&key.hash)
+    }
+
     pub fn clear(&mut self) {
         match self.keys.heap_bytes() {
             ..=KEPT_BYTES_MAX => self.keys.clear(),
             _ => self.keys = OwnedArgs::default(),
         }
         self.hidden.clear();
+        if std::mem::take(&mut self.hashed_count) > 0 {
+            self.hashes = HashSet::new();
+        }
         (self.reset, self.has_any, self.undo_start) = (None, false, None);
     }
 }
 
 impl Keyspace<'_> {
+    /// Shows the [`DocumentReaders`] a key that is about to change, or the entry that has just been
+    /// `removed` for it. Must precede the write hook.
+    #[inline]
+    pub fn before_document_write(&mut self, db: u16, key: &Key<'_>, removed: Option<&Entry>) {
+        if self.store.document_readers.has_any() && db == SEARCH_DB {
+            self.show_to_readers(key, removed);
+        }
+    }
+
+    #[cold]
+    fn show_to_readers(&mut self, key: &Key<'_>, removed: Option<&Entry>) {
+        if !self.is_latched(key)
+            || self.is_in_other_transaction(key.id())
+            || self.effects.documents.reset.is_some()
+            || self.effects.documents.contains(key)
+        {
+            return;
+        }
+        let found = self.db_for_key(SEARCH_DB, key).find(key);
+        if let Some(entry) = removed.or(found.as_deref()) {
+            self.store.document_readers.all.read().iter().for_each(|it| it.before_write(entry));
+        }
+    }
+
     #[inline(never)]
     pub(super) fn record_document(&mut self, key: &Key<'_>) {
         if self.db == SEARCH_DB {

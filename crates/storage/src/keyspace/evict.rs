@@ -284,6 +284,7 @@ impl Keyspace<'_> {
         let name = SmallVec::<[u8; 64]>::from(shard.db(db).find_hash(slot, hash)?.key_bytes());
         let key = Key { bytes: &name, hash, slot };
         let entry = self.db_for_key_mut(db, &key).remove(&key)?;
+        self.before_document_write(db, &key, Some(&entry));
         self.stats.evicted_keys.add(1);
         self.with_db(db).changed(&key, NotifyClass::EVICTED, "evicted", 0);
         self.propagate_deletion(db, &key, self.store.config.lazyfree_lazy_eviction.get());

@@ -126,6 +126,7 @@ impl Keyspace<'_> {
                 continue;
             }
             count += 1;
+            self.before_document_write(db, &key, Some(&entry));
             store.record_expired(key.hash, now_ms);
             self.stats.expired_keys.add(1);
             self.with_db(db).changed(&key, NotifyClass::EXPIRED, "expired", 0);

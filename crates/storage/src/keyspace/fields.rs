@@ -154,6 +154,7 @@ impl Keyspace<'_> {
             self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + 1);
             return;
         }
+        self.before_document_write(db, key, None);
         let mut subkeys = self.subkeys();
         let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key) else { return };
         if entry.min_field_expiry_ms().is_some() {

@@ -59,7 +59,7 @@ pub use db::{Db, TableId, prefetch_keys};
 pub use defrag::ShardDefrag;
 pub use demotion::{ClockHand, DemotionScan};
 pub use detached::DetachedEntries;
-pub use documents::{ChangedDocuments, DatabaseReset, SEARCH_DB};
+pub use documents::{ChangedDocuments, DatabaseReset, DocumentReader, DocumentReaders, SEARCH_DB};
 pub use entry::{
     EMBEDDED_BYTES_MAX, Entry, Expanded, Expansions, HashRef, KeyRef, Occasion, ValueRef,
 };

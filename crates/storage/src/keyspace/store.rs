@@ -11,6 +11,7 @@ use tsubame_config::Config;
 use super::compact::Compaction;
 use super::counts::ShardCount;
 use super::db::{Layout, TableId};
+use super::documents::DocumentReaders;
 use super::locks::LockedCounts;
 use super::recent_expiries::RecentExpiries;
 use super::replica_keys::ReplicaKeys;
@@ -51,6 +52,7 @@ pub struct Store {
     pub compaction: Compaction,
     /// Changes only under the global barrier.
     has_search_indexes: AtomicBool,
+    pub document_readers: DocumentReaders,
     /// The SSD tier, if tiered storage is enabled. Other code uses the methods in `tier/queries.rs`.
     pub tier: Option<&'static Tier>,
     /// In a scratch store, the hashes and databases of the modified keys. `None` in the main store.
@@ -103,6 +105,7 @@ impl Store {
             replica_keys,
             tracking,
             has_search_indexes: false.into(),
+            document_readers: DocumentReaders::default(),
             tier: None,
             changed_keys: None,
         }

@@ -332,6 +332,7 @@ impl<'a> Keyspace<'a> {
             return;
         }
         let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return };
+        self.before_document_write(db, key, Some(&entry));
         self.store.record_expired(key.hash, self.now_ms);
         let lazy = self.store.config.lazyfree_lazy_expire.get();
         if let Some(entry) = self.save_for_undo(db, key, entry) {

@@ -113,6 +113,17 @@ pub(super) async fn check(
              nor PHONETIC. Add them on the target if the application uses them. A TEMPORARY \
              index becomes permanent".to_owned(),
         );
+        if source.primaries[0]
+            .info("server")
+            .await
+            .is_ok_and(|it| it.text("tsubame_version").is_empty())
+        {
+            report.warn(
+                "Only tsubame import copies the search indexes of this source. A replica of it does \
+                 not synchronize, and its RDB and AOF files do not load, unless rdb-skip-module-aux \
+                 yes leaves the indexes out. A rollback by replication does not carry them either".to_owned(),
+            );
+        }
     }
     let Some(node) = target.map(|it| &it.primaries[0]) else { return Ok(None) };
     if let Some(problem) = check_timers(node).await? {

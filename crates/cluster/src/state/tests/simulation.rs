@@ -321,6 +321,7 @@ impl Simulation {
             is_loading,
             is_promotable: sim_node.is_promotable,
             has_aof: sim_node.has_aof,
+            is_indexing: false,
         };
         sim_node.cluster.set_repl_state(repl_state);
     }

@@ -65,7 +65,7 @@ impl Scorer {
         if self == Self::Bm25StdNorm && best > 0.0 { best } else { 1.0 }
     }
 
-    fn is_standard(self) -> bool {
+    pub(crate) fn is_standard(self) -> bool {
         matches!(self, Self::Bm25Std | Self::Bm25StdNorm | Self::Bm25StdTanh)
     }
 }
@@ -93,6 +93,11 @@ pub struct Corpus {
 }
 
 impl Corpus {
+    /// Returns a corpus in which all terms are equally frequent.
+    pub fn uniform() -> Self {
+        Self { doc_count: 1, length: 100.0, counts: Counts::default() }
+    }
+
     /// Returns the encoded corpus of one view.
     ///
     /// # Errors
@@ -363,10 +368,14 @@ impl View {
     ) -> Result<u64, Error> {
         let (scope, mut count) = (tag_field.map_or(Scope::Text(u128::MAX), Scope::Tag), 0);
         for part in &self.parts {
-            cx.charge(20)?;
+            cx.charge(if tag_field.is_some() { 3 } else { 20 })?;
             let Some(terms) = scope.terms(&part.segment) else { continue };
             let Some(term) = terms.find(name) else { continue };
             let (stored, deleted) = (terms.count(term), part.segment.len() - part.live_count);
+            if let Some(set) = terms.set(term).filter(|_| deleted > 0) {
+                count += set.intersection_len(&part.live);
+                continue;
+            }
             cx.charge(terms.visit_cost(term, deleted.into()))?;
             if deleted == 0 {
                 count += u64::from(stored);

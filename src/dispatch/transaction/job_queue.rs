@@ -1,0 +1,74 @@
+//! A pool for queries. A thread starts when a job finds none idle, and sleeps as soon as it has no
+//! work. The threads of a work-stealing pool spin first, which costs more than a short query.
+
+use std::collections::VecDeque;
+use std::thread::{self, Thread};
+
+use parking_lot::{Mutex, MutexGuard};
+
+type Job = Box<dyn FnOnce() + Send>;
+
+pub(super) struct JobQueue(Mutex<State>);
+
+struct State {
+    jobs: VecDeque<Job>,
+    /// The last one has the warmest caches.
+    idle: Vec<Thread>,
+    thread_count: usize,
+}
+
+impl JobQueue {
+    pub(super) const fn new() -> Self {
+        Self(Mutex::new(State { jobs: VecDeque::new(), idle: Vec::new(), thread_count: 0 }))
+    }
+
+    /// Queues a job. Runs it on the calling thread if the pool has no thread and cannot start one.
+    pub(super) fn spawn(&'static self, name: &str, threads_max: usize, job: Job) {
+        let mut state = self.0.lock();
+        let idle = state.idle.pop();
+        if idle.is_none() && state.thread_count < threads_max {
+            match thread::Builder::new().name(name.to_owned()).spawn(|| self.run()) {
+                Ok(_) => state.thread_count += 1,
+                Err(error) => tracing::warn!("Failed to start a {name} thread: {error}"),
+            }
+        }
+        if state.thread_count == 0 {
+            drop(state);
+            return job();
+        }
+        state.jobs.push_back(job);
+        drop(state);
+        idle.iter().for_each(Thread::unpark);
+    }
+
+    fn run(&self) {
+        let (me, mut state) = (thread::current(), self.0.lock());
+        loop {
+            while let Some(job) = state.jobs.pop_front() {
+                MutexGuard::unlocked(&mut state, job);
+            }
+            state.idle.push(me.clone());
+            while state.idle.iter().any(|it| it.id() == me.id()) {
+                MutexGuard::unlocked(&mut state, thread::park);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Barrier, mpsc};
+
+    use super::*;
+
+    #[test]
+    fn jobs_run_concurrently_up_to_the_limit() {
+        static QUEUE: JobQueue = JobQueue::new();
+        static MEETING: Barrier = Barrier::new(3);
+        let (sender, receiver) = mpsc::channel();
+        for sender in std::iter::repeat_n(sender, 300) {
+            QUEUE.spawn("test", 3, Box::new(move || _ = sender.send(MEETING.wait())));
+        }
+        assert_eq!((receiver.iter().count(), QUEUE.0.lock().thread_count), (300, 3));
+    }
+}
