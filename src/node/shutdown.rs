@@ -12,6 +12,7 @@
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGALRM, SIGINT, SIGTERM, SIGXFSZ};
@@ -209,7 +210,10 @@ fn request_shutdown_failover(server: &Server) -> bool {
         let mut members = group.iter().flat_map(|group| &group.nodes);
         members.all(|member| member.id != *id || member.is_usable && member.allows_failover)
     };
-    let successor = replicas.iter().filter(is_caught_up).filter_map(|it| it.node).find(is_fit);
+    let candidates =
+        replicas.iter().filter(is_caught_up).filter(|it| it.node.as_ref().is_some_and(is_fit));
+    let successor =
+        candidates.min_by_key(|it| it.is_indexing.load(Ordering::Relaxed)).and_then(|it| it.node);
     let Some(successor) = successor.filter(|_| !has_legacy_replica) else {
         let reason = match has_legacy_replica {
             true => "Unable to perform auto failover on shutdown since there are legacy replicas.",

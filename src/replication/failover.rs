@@ -88,12 +88,14 @@ pub(super) fn failover_decision(server: &Server, now_ms: u64) -> FailoverDecisio
         None => true,
     };
     let replicas = server.replication.replicas();
-    let is_caught_up =
-        |replica: &&Arc<Replica>| replica.state() == ReplicaState::Online && replica.acked() >= end;
+    let is_caught_up = |replica: &&Arc<Replica>| replica.acked() >= end;
     let address = |replica: &Arc<Replica>| (replica.ip.clone(), replica.port);
-    let is_indexing = |replica: &Arc<Replica>| replica.is_indexing.load(Ordering::Acquire);
+    // With FORCE, the replica needs the whole timeout to catch up.
+    let is_indexing =
+        |replica: &Arc<Replica>| !failover.is_forced && replica.is_indexing.load(Ordering::Acquire);
     let has_timed_out = failover.deadline_ms.is_some_and(|deadline| now_ms >= deadline);
-    let candidates = || replicas.iter().filter(is_candidate);
+    let candidates =
+        || replicas.iter().filter(is_candidate).filter(|it| it.state() == ReplicaState::Online);
     let waits_for_indexes =
         !has_timed_out && candidates().count() > 0 && candidates().all(is_indexing);
     if waits_for_indexes != (failover.state == FailoverState::WaitingForIndexes) {

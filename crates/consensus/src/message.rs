@@ -74,6 +74,8 @@ pub(crate) struct Status {
     /// Its replication ID, which names the term of its log.
     pub(crate) replication_id: String,
     pub(crate) is_electable: bool,
+    /// It is building the search indexes of its loaded data.
+    pub(crate) is_indexing: bool,
     pub(crate) fault: Option<Fault>,
     /// The nodes of its shard whose client ports it cannot reach.
     pub(crate) closed_ports: Vec<NodeId>,

@@ -134,11 +134,13 @@ pub(crate) fn lookup_steps(count: usize) -> usize {
 impl View {
     /// Copies the current contents of at most [`Context::FETCH_KEYS_MAX`] documents that match
     /// one of `queries` in this view. An item is `None` if its document no longer matches.
+    /// `on_change` gets the position of each document with other indexed values, and a view of it alone.
     pub(crate) fn fetch(
         &self,
         queries: &[Query],
         addresses: &[Address],
         selection: &Selection,
+        on_change: &mut dyn FnMut(usize, &View),
         cx: &mut Context<'_>,
     ) -> Result<Vec<Option<Source>>, Error> {
         let name_count = if let Selection::Only(names) = selection { names.len() } else { 0 };
@@ -155,8 +157,8 @@ impl View {
             return Ok(sources);
         }
         let extractor = Extractor::new(self.definition());
-        for ((source, key), address) in sources.iter_mut().zip(keys).zip(addresses) {
-            let digest = self.digest(*address);
+        for (at, (source, key)) in sources.iter_mut().zip(keys).enumerate() {
+            let digest = self.digest(addresses[at]);
             if source.as_ref().is_some_and(|it| extractor.is_unchanged(key, it, digest)) {
                 continue;
             }
@@ -166,6 +168,8 @@ impl View {
                 .try_fold(false, |any, it| Ok::<_, Error>(any || it.has_matches(&alone, cx)?))?
             {
                 *source = None;
+            } else {
+                on_change(at, &alone);
             }
         }
         Ok(sources)

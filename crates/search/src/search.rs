@@ -358,7 +358,13 @@ impl Search<'_> {
                 for first in all.step_by(Context::FETCH_KEYS_MAX) {
                     let indexes = first..docs.len().min(first + Context::FETCH_KEYS_MAX);
                     let addresses: Vec<Address> = indexes.clone().map(address).collect();
-                    let sources = view.fetch(from_ref(&self.query), &addresses, &selection, cx)?;
+                    let sources = view.fetch(
+                        from_ref(&self.query),
+                        &addresses,
+                        &selection,
+                        &mut |_, _| (),
+                        cx,
+                    )?;
                     for (index, source) in indexes.zip(sources) {
                         let Some(value) = source.map(|it| loader.load(b"", &it)) else { continue };
                         let text = value.as_ref().and_then(Value::to_text);
@@ -385,7 +391,9 @@ impl Search<'_> {
         let mut hits = Vec::with_capacity(page.len());
         for chunk in page.chunks(Context::FETCH_KEYS_MAX) {
             let addresses: Vec<Address> = chunk.iter().map(|ranked| ranked.address).collect();
-            let fetch = |selection| view.fetch(from_ref(&self.query), &addresses, selection, cx);
+            let fetch = |selection| {
+                view.fetch(from_ref(&self.query), &addresses, selection, &mut |_, _| (), cx)
+            };
             let sources = reader.selection.as_ref().map(fetch).transpose()?;
             for (index, ranked) in chunk.iter().enumerate() {
                 let source = sources.as_ref().map(|sources| sources[index].as_ref());

@@ -299,6 +299,10 @@ impl Executor {
     pub(super) fn share_barrier(&mut self, f: impl FnOnce(&mut Executor)) {
         assert!(self.locking.is_exclusive, "this executor does not hold the barrier");
         self.server.search.begin_group();
+        // The other workers must know which documents have changed.
+        if !self.effects.documents.is_empty() {
+            self.queue_documents();
+        }
         self.locking.is_exclusive = false;
         self.server.engine.store.shards.leave_exclusive(&mut self.held);
         f(self);

@@ -212,13 +212,14 @@ impl SearchIndexes {
         let mut documents = std::mem::take(&mut ks.effects.documents);
         let (prefixes, mut covered, mut later) = (self.prefixes.load(), Vec::new(), Vec::new());
         for name in documents.keys.view().iter() {
-            for index in prefixes.covering(name).filter(|index| index.has_started()) {
-                let key = Key::new(name);
-                if ks.is_latched(&key) {
-                    covered.push((index, key))
-                } else {
-                    later.push(name.to_vec())
+            let mut indexes =
+                prefixes.covering(name).filter(|index| index.has_started()).peekable();
+            match indexes.peek().map(|_| Key::new(name)) {
+                Some(key) if ks.is_latched(&key) => {
+                    covered.extend(indexes.map(|index| (index, key)))
                 }
+                Some(_) => later.push(name.to_vec()),
+                None => {}
             }
         }
         // The sort is stable, so the keys of an index stay in the order of their writes.

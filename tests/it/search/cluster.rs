@@ -641,12 +641,17 @@ fn cursors_and_deep_pages_read_only_their_own_documents() {
         ("FT.SEARCH i * LIMIT 1300 3", [1201, 1203, 1205]),
         ("FT.AGGREGATE i * LOAD * LIMIT 1300 3", [1201, 1203, 1205]),
         ("FT.AGGREGATE i * SORTBY 1 @n LIMIT 1300 3 LOAD *", [1300, 1301, 1302]),
+        ("FT.AGGREGATE i * LOAD * SORTBY 1 @n LIMIT 1300 3", [1300, 1301, 1302]),
+        (
+            "FT.AGGREGATE i * LOAD 2 @n @body APPLY @n+1 AS n SORTBY 1 @n LIMIT 1300 3",
+            [1301, 1302, 1303],
+        ),
         ("FT.AGGREGATE i * LOAD * FILTER @n>9 LIMIT 1300 3", [1221, 1223, 1225]),
     ] {
         assert_eq!(numbers(&call(client, line)), expected, "{line}");
     }
     let cursors = ["LOAD *", "SORTBY 1 @n MAX 2000 LOAD 1 @body"]
-        .map(|steps| call(client, &format!("FT.AGGREGATE i * {steps} WITHCURSOR COUNT 64")));
+        .map(|steps| call(client, &format!("FT.AGGREGATE i * {steps} WITHCURSOR COUNT 128")));
     run(client, &["DEL d:{b}1398"]);
     move_slot(&cluster, 0, 1);
     for mut reply in cursors {

@@ -156,3 +156,34 @@ fn replies_of_a_cluster_agree_with_the_model_on_each_shard() {
     let nodes = &form(2, 2, "").nodes;
     check([&nodes[0], &nodes[1]], &nodes[0]);
 }
+
+#[test]
+fn row_of_a_cursor_has_one_version_of_its_document() {
+    let (cluster, single) = (form(1, 1, ""), start(&[]));
+    for server in [&single, &cluster.nodes[0]] {
+        let client = &mut server.client();
+        run(client, &[super::CREATE]);
+        super::fill(client, 300);
+        let first =
+            call(client, "FT.AGGREGATE i * SORTBY 1 @n MAX 300 LOAD 1 @x WITHCURSOR COUNT 1");
+        let cursor = first.trim_end_matches(']').rsplit(':').next().expect("an ID");
+        run(client, &["HSET d:299 n 7 x new"]);
+        let rest = call(client, &format!("FT.CURSOR READ i {cursor} COUNT 1000"));
+        assert!(rest.ends_with(r#"["n", "7", "x", "new"]], :0]"#), "{rest}");
+    }
+}
+
+/// The first writes are pending when the workers of the replica start to share the rest.
+#[test]
+fn replica_with_several_indexes_applies_a_mixed_batch() {
+    let primary = start(&["--repl-diskless-sync-delay", "0"]);
+    let replica = start(&["--replicaof", &format!("127.0.0.1 {}", primary.port)]);
+    let (client, follower) = (&mut primary.client(), &mut replica.client());
+    run(client, &[CREATE, "FT.CREATE j SCHEMA g TAG"]);
+    wait_until("the replica has the indexes", || call(follower, "FT._LIST") == "[+i, +j]");
+    let script = "redis.call('HSET', 'd:0', 'g', 'a') redis.call('MSET', 'a', 1, 'b', 2) \
+        for i = 1, 1000 do redis.call('HSET', 'd:' .. i, 'g', 'a') end";
+    client.call(&["EVAL", script, "0"]);
+    wait_until("the transaction arrives", || count(follower, "*") > 0);
+    assert_eq!(count(follower, "*"), 1001);
+}

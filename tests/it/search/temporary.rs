@@ -120,9 +120,9 @@ fn timer_stops_while_a_primary_has_no_lease() {
     run(client, &["FT.CREATE i TEMPORARY 5 SCHEMA g TAG", "HSET k g x"]);
     group.nodes[1].while_stopped(|| {
         group.nodes[2].while_stopped(|| {
-            wait_until("the lease ends", || call(client, "FT.GET i k").starts_with("-MASTERDOWN"));
+            wait_until("the lease ends", || group.call(0, "FT.GET i k").starts_with("-MASTERDOWN"));
             wait_for_timer(5);
-            assert!(call(client, "INFO keyspace").contains("keys=1"));
+            assert!(group.call(0, "INFO keyspace").contains("keys=1"));
         });
     });
 }

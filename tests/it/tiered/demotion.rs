@@ -87,7 +87,7 @@ fn a_script_can_read_more_than_one_command_may_load() {
 #[test]
 fn document_that_only_queries_read_returns_to_memory() {
     let server = start_limited("128mb", &[]);
-    let (client, body) = (&mut server.client(), super::value(0, 0));
+    let (client, body) = (&mut server.client(), "x".repeat(super::VALUE_BYTES));
     super::run_all(
         client,
         &["FT.CREATE i PREFIX 1 d: SCHEMA g TAG", &format!("HSET d:1 g x body {body}")],

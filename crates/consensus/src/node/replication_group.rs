@@ -211,7 +211,7 @@ impl Consensus {
             .iter()
             .filter(is_fit)
             .filter(is_well)
-            .max_by_key(|it| (it.fault.is_none(), it.offset));
+            .max_by_key(|it| (it.fault.is_none(), !it.is_indexing, it.offset));
         let is_forced = !primary.iter().any(|it| it.active_term == Some(record.term));
         let node = best.ok_or(ConsensusError::NoReplica)?.node;
         self.call(node, Request::Failover { is_forced }, self.request_timeout()).await

@@ -322,6 +322,7 @@ impl State {
             offset,
             replication_id: String::new(),
             is_electable: repl.is_promotable && self.incarnation.is_some(),
+            is_indexing: repl.is_indexing,
             fault: self.health.fault,
             closed_ports: self.health.closed_ports(),
             has_long_command: false,

@@ -111,6 +111,17 @@ enum Stage {
 }
 
 impl Stage {
+    fn writes(&self, slot: usize) -> bool {
+        match self {
+            Self::Indexed(_, it)
+            | Self::MatchedTerms(it, _)
+            | Self::Copy(_, it)
+            | Self::Evaluate(.., Some(it)) => *it == slot,
+            Self::Load(properties, _) => properties.iter().any(|it| it.1 == slot),
+            _ => false,
+        }
+    }
+
     fn reads_document(&self) -> bool {
         matches!(self, Self::Indexed(..) | Self::MatchedTerms(..) | Self::Load(..))
     }
@@ -168,7 +179,9 @@ impl Row {
     }
 
     fn bytes(&self) -> usize {
-        let values = self.values.iter().chain(&self.prefetched);
+        // A slot that has been filled shares its prefetched value.
+        let unused = self.prefetched.iter().enumerate().filter(|it| self.get(it.0).is_null());
+        let values = self.values.iter().chain(unused.map(|it| it.1));
         let values = values.map(|it| it.as_ref().unwrap_or(&Value::Null).bytes());
         let others = self.others.iter().map(|(name, value)| name.len() + value.bytes());
         size_of::<Self>() + values.chain(others).sum::<usize>()
@@ -456,7 +469,8 @@ impl Aggregation {
         cx: &mut Context<'_>,
     ) -> Result<(), Error> {
         let len_before = rows.len();
-        match &mut self.stages[index] {
+        let (earlier, rest) = self.stages.split_at_mut(index);
+        match &mut rest[0] {
             Stage::Indexed(indexed, slot) => {
                 for row in rows.iter_mut() {
                     let value = match (&self.view, *indexed) {
@@ -490,10 +504,15 @@ impl Aggregation {
                 }
                 None => rows.iter_mut().for_each(|row| row.set(*slot, row.prefetched(*slot))),
             },
+            Stage::Load(properties, false) if properties.is_empty() => {}
             Stage::Load(properties, loads_all) => match &self.view {
-                Some(view) => {
-                    load(view, &self.queries, (properties, *loads_all, self.projection), rows, cx)?
-                }
+                Some(view) => load(
+                    view,
+                    (&self.queries, earlier),
+                    (properties, *loads_all, self.projection),
+                    rows,
+                    cx,
+                )?,
                 None => {
                     for row in rows.iter_mut() {
                         properties.iter().for_each(|it| row.set(it.1, row.prefetched(it.1)));
@@ -560,10 +579,20 @@ impl Indexed {
     }
 }
 
+/// Iterates over the slots that hold the value of a field from the index after these stages.
+fn indexed_fields(stages: &[Stage]) -> impl Iterator<Item = (Indexed, usize)> {
+    stages.iter().enumerate().filter_map(|(at, stage)| match *stage {
+        Stage::Indexed(it @ (Indexed::Number(_) | Indexed::SortKey(_)), slot) => {
+            stages[at + 1..].iter().all(|later| !later.writes(slot)).then_some((it, slot))
+        }
+        _ => None,
+    })
+}
+
 /// Reads properties of the documents of `rows`, and removes those that no longer match.
 fn load(
     view: &View,
-    queries: &[Query],
+    (queries, earlier): (&[Query], &[Stage]),
     (properties, loads_all, projection): (&[(Name, usize)], bool, Projection),
     rows: &mut Vec<Row>,
     cx: &mut Context<'_>,
@@ -576,7 +605,13 @@ fn load(
         false => Selection::only(loaders.iter().map(|it| it.0.identifier)),
     };
     let addresses: Vec<Address> = rows.iter().filter_map(|row| Some(row.document?.0)).collect();
-    let (sources, mut bytes) = (view.fetch(queries, &addresses, &selection, cx)?, 0);
+    // A row must not mix two versions of its document.
+    let refresh = &mut |at: usize, alone: &View| {
+        for (indexed, slot) in indexed_fields(earlier) {
+            rows[at].set(slot, indexed.value(&queries[0], alone, Default::default()));
+        }
+    };
+    let (sources, mut bytes) = (view.fetch(queries, &addresses, &selection, refresh, cx)?, 0);
     for ((mut row, source), address) in std::mem::take(rows).into_iter().zip(sources).zip(addresses)
     {
         let Some(source) = source else { continue };

@@ -242,8 +242,12 @@ impl Plan<'_> {
         let is_independent = |loads: &[(Name, usize)]| loads.iter().all(|load| load.1 != slot);
         let follows_load =
             matches!(self.stages.last(), Some(Stage::Load(it, _)) if is_independent(it));
-        self.stages
-            .insert(self.stages.len() - usize::from(follows_load), Stage::Indexed(indexed, slot));
+        // A load replaces the value of a field if its document has changed. Such a slot is new.
+        let is_field = matches!(indexed, Indexed::Number(_) | Indexed::SortKey(_));
+        let first_load =
+            self.stages.iter().position(|it| is_field && matches!(it, Stage::Load(..)));
+        let at = first_load.unwrap_or(self.stages.len() - usize::from(follows_load));
+        self.stages.insert(at, Stage::Indexed(indexed, slot));
         Ok(slot)
     }
 

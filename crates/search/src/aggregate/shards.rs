@@ -5,13 +5,13 @@
 //! later stages need from its documents. For a cursor or a deep page it returns keys instead, and reads
 //! those documents when their rows are needed.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::mem::{swap, take};
 
 use serde::{Deserialize, Serialize};
 
 use super::group::Group;
-use super::{Aggregation, Candidate, Row, Stage};
+use super::{Aggregation, Candidate, Row, Stage, indexed_fields};
 use crate::plan::is_deep_page;
 use crate::strings::Strings;
 use crate::view::Address;
@@ -45,11 +45,13 @@ impl Plan for Aggregation {
     fn run_part(&mut self, view: View, cx: &mut Context<'_>) -> Result<Vec<u8>, Error> {
         let (split, mut part) = (self.split(), Part::default());
         let is_reduced = !self.needs_all_matches();
-        if let Some(split) = self.deferred_split() {
+        if let Some(split) = self.defer_reads() {
             self.start(view.clone(), cx)?;
             if matches!(self.stages.get(split), Some(Stage::Sort(..))) {
                 self.collect(split, true, &mut part, cx)?;
                 self.matches = part.candidates.iter().filter_map(|it| it.row.document).collect();
+            } else {
+                self.filter_matches(cx)?;
             }
             for (address, score) in &self.matches {
                 cx.charge(5).and_then(|()| cx.retain(view.key(*address).len()))?;
@@ -71,7 +73,7 @@ impl Plan for Aggregation {
     }
 
     fn read_part(&mut self, view: View, cx: &mut Context<'_>) -> Result<Vec<u8>, Error> {
-        let (split, mut found) = (self.deferred_split().ok_or_else(wire::malformed)?, Vec::new());
+        let (split, mut found) = (self.defer_reads().ok_or_else(wire::malformed)?, Vec::new());
         self.queries[0].visit(&view, None, cx, &mut |_, _| None, &mut |batch, _| {
             let row = |doc: &_| Row {
                 document: Some((Address { part: batch.part, doc: *doc }, 0.0)),
@@ -90,7 +92,7 @@ impl Plan for Aggregation {
     }
 
     fn combine(&mut self, parts: &[&[u8]], cx: &mut Context<'_>) -> Result<(), Error> {
-        if let Some(split) = self.deferred_split() {
+        if let Some(split) = self.defer_reads() {
             self.skipped_stages = split;
             return self.combine_keys(parts, cx);
         }
@@ -126,8 +128,9 @@ impl Aggregation {
         if self.needs_all_matches() { 0 } else { self.stages.iter().take_while(is_local).count() }
     }
 
-    /// Replaces [`Aggregation::split`] if the shards read documents only on request.
-    fn deferred_split(&self) -> Option<usize> {
+    /// Decides whether the shards read documents only on request. If so, it rearranges the stages, and
+    /// returns the first one that the coordinator runs.
+    fn defer_reads(&mut self) -> Option<usize> {
         let split = self.split();
         let (later, is_deep) = (
             &self.stages[split..],
@@ -139,7 +142,61 @@ impl Aggregation {
         {
             return None;
         }
-        Some(if matches!(later.first(), Some(Stage::Sort(..))) { split } else { 0 })
+        if !matches!(later.first(), Some(Stage::Sort(..))) {
+            return Some(0);
+        }
+        self.read_again_after(split);
+        Some(split)
+    }
+
+    /// Lets the stages before a sort load only what they need. What the rows show is read after it.
+    fn read_again_after(&mut self, sort: usize) {
+        let mut used = HashSet::new();
+        for stage in &self.stages[..=sort] {
+            match stage {
+                Stage::Evaluate(_, inputs, _) => used.extend(inputs),
+                Stage::Sort(keys, ..) => used.extend(keys.iter().map(|key| key.0)),
+                _ => {}
+            }
+        }
+        let (mut shown, mut shows_all) = (Vec::new(), false);
+        let mut added = Vec::from_iter(
+            indexed_fields(&self.stages[..sort]).map(|it| Stage::Indexed(it.0, it.1)),
+        );
+        for at in 0..sort {
+            let [Stage::Load(properties, loads_all), later @ ..] = &mut self.stages[at..sort]
+            else {
+                continue;
+            };
+            shown.extend(
+                properties
+                    .iter()
+                    .filter(|it| !later.iter().any(|stage| stage.writes(it.1)))
+                    .cloned(),
+            );
+            properties.retain(|it| used.contains(&it.1));
+            shows_all |= take(loads_all);
+        }
+        added.extend((shows_all || !shown.is_empty()).then_some(Stage::Load(shown, shows_all)));
+        if self.stages.iter().any(|it| matches!(it, Stage::Load(..))) {
+            let at = sort
+                + 1
+                + usize::from(matches!(self.stages.get(sort + 1), Some(Stage::Limit { .. })));
+            self.stages.splice(at..at, added);
+        }
+    }
+
+    /// Removes the matches that the filters before the first limit reject.
+    fn filter_matches(&mut self, cx: &mut Context<'_>) -> Result<(), Error> {
+        let is_filter = |it: &Stage| matches!(it, Stage::Evaluate(.., None));
+        if let Some(last) = self.stages[..self.split()].iter().rposition(is_filter) {
+            let mut kept = Vec::new();
+            while let Some(rows) = self.pull(last + 1, cx)? {
+                kept.extend(rows.iter().filter_map(|row| row.document));
+            }
+            self.matches = kept.into();
+        }
+        Ok(())
     }
 
     fn combine_keys(&mut self, parts: &[&[u8]], cx: &mut Context<'_>) -> Result<(), Error> {
