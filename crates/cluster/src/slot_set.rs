@@ -23,7 +23,12 @@ impl SlotSet {
     }
 
     pub fn from_bytes(bits: &[u8; BYTES]) -> SlotSet {
-        let len = bits.iter().map(|byte| byte.count_ones() as u16).sum();
+        let len = bits
+            .as_chunks()
+            .0
+            .iter()
+            .map(|word| u64::from_le_bytes(*word).count_ones() as u16)
+            .sum();
         SlotSet { bits: Box::new(*bits), len }
     }
 
@@ -54,9 +59,13 @@ impl SlotSet {
     }
 
     pub fn insert_all(&mut self, slots: &SlotSet) {
-        for (own, other) in self.bits.iter_mut().zip(slots.bits.iter()).filter(|it| *it.1 != 0) {
-            self.len += (other & !*own).count_ones() as u16;
-            *own |= other;
+        if slots.is_empty() {
+            return;
+        }
+        for (own, other) in self.bits.as_chunks_mut().0.iter_mut().zip(slots.bits.as_chunks().0) {
+            let (old, added) = (u64::from_le_bytes(*own), u64::from_le_bytes(*other));
+            self.len += (added & !old).count_ones() as u16;
+            *own = (old | added).to_le_bytes();
         }
     }
 

@@ -80,6 +80,11 @@ impl<'a> Context<'a> {
         self.charge(if is_long { usize::MAX } else { 0 })
     }
 
+    /// Like [`Context::forecast`], for work that has not begun.
+    pub(crate) fn expect(&mut self, steps: f64) -> Result<(), Error> {
+        self.charge(if steps > self.steps_left as f64 { usize::MAX } else { 0 })
+    }
+
     /// Counts memory that the query keeps until it ends, or until [`Context::release`].
     pub(crate) fn retain(&mut self, bytes: usize) -> Result<(), Error> {
         self.check_room(bytes).map(|()| self.bytes += bytes)

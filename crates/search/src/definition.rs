@@ -213,6 +213,11 @@ impl Definition {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
+    /// Returns `true` if segments may have the values of a field as they are written.
+    pub(crate) fn keeps_originals(&self, field: &Field) -> bool {
+        self.key_type == KeyType::Hash && matches!(field.kind, FieldKind::Tag { .. })
+    }
+
     /// Returns the fields of a hash that indexing reads.
     pub fn selection(&self) -> &Selection {
         &self.selection

@@ -12,7 +12,7 @@ use crate::excerpt::Excerpter;
 use crate::load::{Loader, load_all, lookup_steps};
 use crate::plan::is_deep_page;
 use crate::query::{Batch, Distance};
-use crate::segment::{Bitmap, Doc, Segment};
+use crate::segment::{Bitmap, Doc, Segment, first_docs};
 use crate::value::compare_numbers;
 use crate::view::Address;
 use crate::{
@@ -210,9 +210,7 @@ impl Search<'_> {
             return None;
         }
         let first = |all: &mut dyn Iterator<Item = Doc>| {
-            let found = Vec::from_iter(
-                all.take(match_count).filter(|it| matches.contains(*it)).take(count),
-            );
+            let found = first_docs(all.take(match_count).filter(|it| matches.contains(*it)), count);
             (found.len() == count).then_some(found)
         };
         let mut docs = match order {

@@ -3,10 +3,13 @@
 use crate::segment::{Bitmap, Doc, Segment, to_bitmap};
 use crate::{Context, Error, Name, View};
 
+/// In a segment with more documents, comparing all slots is faster than testing each one.
+const BITS_DOCS_MIN: usize = 64;
+
 /// A set of hash slots.
 #[derive(Debug)]
 pub struct Slots {
-    set: Bitmap,
+    bits: Vec<u8>,
     of_key: fn(&[u8]) -> u16,
 }
 
@@ -14,6 +17,8 @@ pub struct Slots {
 #[derive(Debug)]
 pub(crate) struct SlotIndex {
     slots: Bitmap,
+    /// The same in the form of [`Slots`], for a segment with many slots.
+    bits: Vec<u8>,
     /// Sorted.
     docs: Vec<(u16, Doc)>,
 }
@@ -21,7 +26,18 @@ pub(crate) struct SlotIndex {
 impl Slots {
     /// `bits` has one bit per slot, lowest first. `of_key` must be the same function in every call.
     pub fn new(bits: &[u8], of_key: fn(&[u8]) -> u16) -> Self {
-        Self { set: Bitmap::from_lsb0_bytes(0, bits), of_key }
+        Self { bits: bits.into(), of_key }
+    }
+
+    fn covers(&self, index: &SlotIndex) -> bool {
+        match self.bits.get(..index.bits.len()) {
+            Some(bits @ [_, ..]) => {
+                bits.iter().zip(&index.bits).fold(0, |rest, (own, it)| rest | it & !own) == 0
+            }
+            _ => index.docs.iter().all(|(slot, _)| {
+                self.bits.get(usize::from(slot / 8)).is_some_and(|it| it >> (slot % 8) & 1 != 0)
+            }),
+        }
     }
 
     fn index<'a>(
@@ -34,7 +50,12 @@ impl Slots {
             let slot = |doc| ((self.of_key)(segment.keys.get(doc)), doc);
             let mut docs = Vec::from_iter((0..segment.len()).map(slot));
             docs.sort_unstable();
-            SlotIndex { slots: docs.iter().map(|it| u32::from(it.0)).collect(), docs }
+            let mut bits = Vec::new();
+            if let Some((last, _)) = docs.last().filter(|_| docs.len() > BITS_DOCS_MIN) {
+                bits.resize(usize::from(last / 8) + 1, 0);
+                docs.iter().for_each(|(slot, _)| bits[usize::from(slot / 8)] |= 1 << (slot % 8));
+            }
+            SlotIndex { bits, slots: docs.iter().map(|it| u32::from(it.0)).collect(), docs }
         }))
     }
 }
@@ -82,12 +103,13 @@ impl View {
         for part in &mut self.parts {
             let segment = part.segment.clone();
             let index = slots.index(&segment, cx)?;
-            if index.slots.is_subset(&slots.set) {
+            if slots.covers(index) {
                 continue;
             }
-            let foreign = &index.slots - &slots.set;
+            let set = Bitmap::from_lsb0_bytes(0, &slots.bits);
+            let foreign = &index.slots - &set;
             if 2 * foreign.len() > index.slots.len() {
-                part.keep(index.docs_of(&(&index.slots & &slots.set), cx)? & &*part.live);
+                part.keep(index.docs_of(&(&index.slots & &set), cx)? & &*part.live);
             } else {
                 (index.docs_of(&foreign, cx)? & &*part.live)
                     .iter()

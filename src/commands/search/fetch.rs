@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tsubame_base::shard::{LockTarget, ShardSet};
 use tsubame_search::{Definition, Fetched, Host, Name, Selection};
-use tsubame_storage::keyspace::{Key, Keyspace, SEARCH_DB, key_slot};
+use tsubame_storage::keyspace::{Key, Keyspace, SEARCH_DB, key_slot, prefetch_keys};
 use tsubame_storage::tier::Fetches;
 
 use super::attempt::{Attempt, Place, cancelled};
@@ -168,6 +168,8 @@ impl CopyRequest {
         let (mut values, mut bytes, ks) =
             (Vec::with_capacity(keys.len()), 0, &mut ks.with_db(SEARCH_DB));
         ks.now_ms = self.now_ms;
+        let db = |key: &Key<'_>| ks.shard(ks.store.shards.of_slot(key.slot)).db(SEARCH_DB);
+        prefetch_keys(keys.iter().map(|(key, _)| (db(key), key.id())), 1);
         for (key, version) in keys {
             let stored = match version {
                 Version::Copied(stored) => stored,

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tsubame_base::CompactSort;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, RespVersion};
 use tsubame_cluster::{NodeId, SLOTS, SlotSet};
@@ -99,21 +99,20 @@ struct Answer {
     error: Option<String>,
 }
 
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(into = "Name", try_from = "Name")]
+/// Encoded as a bitmap, which takes less time than the ranges of a [`SlotSet`].
+#[derive(Clone, Default, PartialEq)]
 struct Bits(SlotSet);
 
-impl From<Bits> for Name {
-    fn from(bits: Bits) -> Self {
-        bits.0.as_bytes()[..].into()
+impl Serialize for Bits {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        out.serialize_bytes(self.0.as_bytes())
     }
 }
 
-impl TryFrom<Name> for Bits {
-    type Error = std::array::TryFromSliceError;
-
-    fn try_from(bytes: Name) -> Result<Self, Self::Error> {
-        Ok(Self(SlotSet::from_bytes((*bytes).try_into()?)))
+impl<'de> Deserialize<'de> for Bits {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        let bytes = <&[u8]>::deserialize(input)?.try_into().map_err(serde::de::Error::custom)?;
+        Ok(Self(SlotSet::from_bytes(bytes)))
     }
 }
 

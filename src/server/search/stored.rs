@@ -128,13 +128,31 @@ impl<'a> Copier<'a> {
         } else if let Some(stub) = entry.copy_of_stub() {
             return Stored::Cold(stub);
         }
-        let copied = entry.expanded().obj().and_then(|obj| match Hash::of(obj) {
-            Some(hash) => self.copy_hash(hash),
-            None => Some((Contents::Json((self.json.document)(obj)?.clone()), None)),
+        let copied = self.copy_few_fields(entry).or_else(|| {
+            entry.expanded().obj().and_then(|obj| match Hash::of(obj) {
+                Some(hash) => self.copy_hash(hash),
+                None => Some((Contents::Json((self.json.document)(obj)?.clone()), None)),
+            })
         });
         copied.map_or(Stored::Nothing, |(contents, stale_at_ms)| {
             Stored::Resident(Source { contents, expires_at_ms: entry.expires_at_ms(), stale_at_ms })
         })
+    }
+
+    /// Copies from a compact hash without expanding it, if that is faster.
+    fn copy_few_fields(self, entry: &Entry) -> Option<(Contents, Option<u64>)> {
+        let Selection::Only(names) = self.selection else { return None };
+        let is_suitable =
+            names.len() <= 3 && entry.is_compact() && entry.min_field_expiry_ms().is_none();
+        let hash = is_suitable.then(|| entry.as_compact_hash())??;
+        let (mut fields, digits) =
+            (HashFields::with_capacity(names.len(), 64), &mut itoa::Buffer::new());
+        for name in names {
+            hash.get(name, self.now_ms)
+                .iter()
+                .for_each(|value| fields.push(name, value.bytes(digits)));
+        }
+        Some((Contents::Hash(fields), None))
     }
 
     /// Replaces the cold copies by their values. Those that cannot be read stay cold.

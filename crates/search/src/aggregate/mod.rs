@@ -22,7 +22,7 @@ pub use self::reducer::Reducer;
 use crate::load::{Loader, load_all, lookup_steps};
 use crate::query::MatchedTerms;
 use crate::search::reverse_if;
-use crate::segment::Bitmap;
+use crate::segment::{Bitmap, first_docs};
 use crate::strings::Strings;
 use crate::value::compare_numbers;
 use crate::view::Address;
@@ -244,7 +244,7 @@ impl Aggregation {
             None => usize::MAX,
         };
         let choose = &mut |_: &_, all: &Bitmap| {
-            let first = (wanted < all.len() as usize).then(|| all.iter().take(wanted).collect());
+            let first = (wanted < all.len() as usize).then(|| first_docs(all.iter(), wanted));
             wanted = wanted.saturating_sub(all.len() as usize);
             first
         };
@@ -470,6 +470,13 @@ impl Aggregation {
     ) -> Result<(), Error> {
         let len_before = rows.len();
         let (earlier, rest) = self.stages.split_at_mut(index);
+        // With another load, a row could mix two versions of its document.
+        if let ([Stage::Load(properties, false), later @ ..], Some(view)) = (&*rest, &self.view)
+            && !earlier.iter().chain(later).any(|it| matches!(it, Stage::Load(..)))
+            && let Some(bytes) = load_originals(view, properties, rows)
+        {
+            return cx.charge(bytes / 16).and_then(|()| cx.check_room(bytes));
+        }
         match &mut rest[0] {
             Stage::Indexed(indexed, slot) => {
                 for row in rows.iter_mut() {
@@ -587,6 +594,21 @@ fn indexed_fields(stages: &[Stage]) -> impl Iterator<Item = (Indexed, usize)> {
         }
         _ => None,
     })
+}
+
+/// Like [`load`], if the index has all the values. Returns their size.
+fn load_originals(view: &View, properties: &[(Name, usize)], rows: &mut [Row]) -> Option<usize> {
+    let mut bytes = 0;
+    for (name, slot) in properties {
+        let (field, _) = view.definition().field(name)?;
+        for row in rows.iter_mut() {
+            let (address, _) = row.document?;
+            let originals = view.segment(address).column(field)?.originals.as_ref()?;
+            row.set(*slot, originals.get(address.doc).map(Value::text));
+            bytes += row.get(*slot).bytes();
+        }
+    }
+    Some(bytes)
 }
 
 /// Reads properties of the documents of `rows`, and removes those that no longer match.

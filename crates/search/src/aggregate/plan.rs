@@ -268,6 +268,11 @@ impl Plan<'_> {
             }
             _ => false,
         };
+        if let Some((index, _)) =
+            self.definition.field(property).filter(|it| self.definition.keeps_originals(it.1))
+        {
+            self.field_count = self.field_count.max(index + 1);
+        }
         let is_known = property == name && self.stages.iter().any(is_computed);
         let slot = self.slot(name)?;
         match self.stages.last_mut() {

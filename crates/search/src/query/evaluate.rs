@@ -30,7 +30,7 @@ pub(super) struct Matched<'a> {
     /// The results of the operands, in the order of the query. They can have further documents.
     /// Those without documents may be missing.
     pub operands: Vec<Matched<'a>>,
-    /// The terms that a pattern matches.
+    /// The terms that a pattern matches. Those without any of the documents may be missing.
     pub terms: SmallVec<[u32; 2]>,
 }
 
@@ -63,7 +63,7 @@ impl Scope {
     pub(super) fn accepts(self, posting: Posting<'_>) -> bool {
         match self {
             Self::Text(u128::MAX) | Self::Tag(_) => true,
-            Self::Text(fields) => posting.occurrences().any(|it| fields >> it.field & 1 != 0),
+            Self::Text(fields) => posting.is_in(fields),
         }
     }
 }
@@ -184,6 +184,25 @@ impl<'a> Evaluator<'a> {
         })
     }
 
+    /// Returns about the least number of postings that a node reads, if its terms tell that.
+    pub(super) fn posting_count(self, node: &Node) -> u64 {
+        let Kind::Terms(Scope::Text(_), pattern) = &node.kind else {
+            let counts = node.operands().iter().map(|it| self.posting_count(it));
+            return match node.kind {
+                Kind::And(..) => (counts.len() as u64).saturating_mul(counts.min().unwrap_or(0)),
+                _ => counts.fold(0, u64::saturating_add),
+            };
+        };
+        let terms = &self.segment.text;
+        match pattern {
+            Pattern::Exact(name) => terms.find(name).map_or(0, |term| terms.count(term).into()),
+            Pattern::Prefix(prefix) => {
+                terms.with_prefix(prefix).take(256).map(|it| u64::from(terms.count(it))).sum()
+            }
+            _ => 0,
+        }
+    }
+
     fn find_terms(
         self,
         matched: &mut Matched<'a>,
@@ -192,23 +211,38 @@ impl<'a> Evaluator<'a> {
         cx: &mut Context<'_>,
     ) -> Result<(), Error> {
         let Some(terms) = scope.terms(self.segment) else { return Ok(()) };
-        matched.terms = pattern.expand(terms, cx)?;
-        let (mut docs, doc_count) = (Vec::new(), within.len());
-        for term in &matched.terms {
-            if let Some(set) = terms.set(*term) {
+        let (mut docs, doc_count, mut list) = (Vec::new(), within.len(), None);
+        let is_narrow = 4 * doc_count < self.segment.len().into();
+        for term in pattern.expand(terms, cx)? {
+            if let Some(set) = terms.set(term) {
                 cx.charge(self.segment.len() as usize / 256)?;
-                matched.docs |= set & within;
+                matched.docs |= if is_narrow { set & within } else { set.clone() };
+                matched.terms.push(term);
                 continue;
             }
             let cost = if scope.accepts_all() { Terms::search_cost } else { Terms::visit_cost };
-            cx.charge(cost(terms, *term, doc_count))?;
-            let mut accept = |it: Posting<'_>| docs.extend(scope.accepts(it).then_some(it.doc));
+            cx.charge(cost(terms, term, doc_count))?;
+            let len_before = docs.len();
+            let mut accept = |it: Posting<'_>| {
+                if scope.accepts(it) {
+                    docs.push(it.doc)
+                }
+            };
             if scope.accepts_all() {
-                terms.collect_superset(*term, (within, doc_count), &mut docs);
-            } else if doc_count < terms.count(*term).into() {
-                terms.visit_list(*term, &to_list(within), |_, posting| accept(posting));
+                terms.collect_superset(term, (within, doc_count), &mut docs);
+            } else if is_narrow && doc_count < 2 * u64::from(terms.count(term)) {
+                terms.visit_list(
+                    term,
+                    list.get_or_insert_with(|| to_list(within)),
+                    |_, posting| accept(posting),
+                );
             } else {
-                terms.visit(*term, accept);
+                terms.visit(term, accept);
+            }
+            if docs[len_before..].iter().any(|doc| within.contains(*doc)) {
+                matched.terms.push(term);
+            } else {
+                docs.truncate(len_before);
             }
             if docs.len() > self.segment.len() as usize {
                 matched.docs |= to_bitmap(std::mem::take(&mut docs), self.segment.len());

@@ -29,6 +29,9 @@ use crate::value::compare_numbers;
 use crate::view::Address;
 use crate::{Context, Definition, Error, Language, Name, View};
 
+/// The cost of matching and scoring a posting.
+const STEPS_PER_POSTING: f64 = 3.0;
+
 /// The options that affect the meaning of a query's text.
 #[derive(Debug, Clone, Default)]
 pub struct QueryOptions<'a> {
@@ -204,6 +207,13 @@ impl Query {
         let mut nearest = nearest.map(|all| Vec::from_iter(all.into_iter().map(|it| it.1)));
         nearest.iter_mut().for_each(|addresses| addresses.sort_unstable());
         let (steps_before, all, mut done) = (cx.steps_left, view.len() as f64, 0.0);
+        if let Some((largest, index)) = view.parts.iter().zip(0..).max_by_key(|it| it.0.live_count)
+        {
+            let postings = Evaluator::new(self, view, index, &ranges).posting_count(&self.root);
+            cx.expect(
+                STEPS_PER_POSTING * postings as f64 * all / f64::from(largest.segment.len()),
+            )?;
+        }
         for (part, index) in view.parts.iter().zip(0..) {
             cx.forecast(steps_before, done / all)?;
             done += f64::from(part.live_count);

@@ -106,6 +106,15 @@ impl Posting<'_> {
         }
     }
 
+    /// Returns `true` if a word occurs in one of some fields, with one bit per ordinal.
+    #[inline]
+    pub(crate) fn is_in(self, fields: u128) -> bool {
+        // The ordinals ascend with the positions.
+        let mut ordinals = self.range().map(|index| self.block.fields.get(index));
+        let decisive = ordinals.find(|it| fields >> it & 1 != 0 || fields >> it == 0);
+        decisive.is_some_and(|it| fields >> it != 0)
+    }
+
     /// Returns the occurrences in the order of their positions. A tag has none.
     #[inline]
     pub(crate) fn occurrences(self) -> impl Iterator<Item = Occurrence> {

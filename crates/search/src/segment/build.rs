@@ -68,8 +68,12 @@ impl<'d> SegmentBuilder<'d> {
         for (index, values) in document.fields.iter().enumerate() {
             let (field, column) =
                 (&self.definition.fields[index], &mut self.segment.columns[index]);
+            let first = values.as_ref().and_then(|it| it.strings.first()).map(|it| &**it);
+            if doc == 0 && self.definition.keeps_originals(field) {
+                column.originals = Some(Box::default());
+            }
+            column.originals = column.originals.take().and_then(|it| it.with(first));
             if field.is_sortable && field.kind != FieldKind::Numeric {
-                let first = values.as_ref().and_then(|it| it.strings.first()).map(|it| &**it);
                 let fold = |it| if field.is_unnormalized { it } else { lowercase(it) };
                 column.push_sort_key(first.map(Cow::Borrowed).map(fold).as_deref());
             }

@@ -8,6 +8,7 @@ use rstar::primitives::{GeomWithData, Rectangle};
 use tsubame_base::sys::size_class;
 use tsubame_hnsw::Vector;
 
+use super::originals::Originals;
 use super::{Bitmap, Doc, Terms};
 use crate::shape::Shape;
 use crate::strings::{Interner, allocated_bytes};
@@ -21,6 +22,7 @@ pub(crate) struct Column {
     /// With `INDEXMISSING`, the documents that lack the field.
     pub missing: Bitmap,
     pub tags: Terms,
+    pub originals: Option<Box<Originals>>,
     /// The document of each number, point, vector or shape. Sorted.
     pub docs: Vec<Doc>,
     /// Each number, the latitude of each point, or the serial number of each vector.
@@ -127,6 +129,7 @@ impl Column {
         self.vectors.shrink_to_fit();
         self.sort_numbers.shrink_to_fit();
         self.sort_keys.seal();
+        self.originals.iter_mut().for_each(|it| it.seal());
     }
 
     pub(crate) fn vector_bytes(&self) -> usize {
@@ -144,6 +147,7 @@ impl Column {
     pub(super) fn heap_bytes(&self) -> usize {
         self.missing.serialized_size()
             + self.tags.heap_bytes()
+            + self.originals.as_ref().map_or(0, |it| it.heap_bytes())
             + self.sort_key_bytes()
             + allocated_bytes(&self.docs)
             + allocated_bytes(&self.order)

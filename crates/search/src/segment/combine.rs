@@ -1,6 +1,7 @@
 //! Combines segments into one, without their deleted documents.
 
 use super::block::PostingsWriter;
+use super::originals::Originals;
 use super::{Bitmap, Column, Doc, Segment, Terms};
 
 /// Stands for the new number of a deleted document.
@@ -38,6 +39,12 @@ fn new_number(numbers: &[Doc], doc: Doc) -> Option<Doc> {
 fn combine_columns(inputs: &[Input<'_>], field: usize) -> Column {
     let mut combined = Column::default();
     combined.tags = combine_terms(inputs, false, |segment| Some(&segment.column(field)?.tags));
+    combined.originals =
+        inputs.iter().try_fold(Box::<Originals>::default(), |all, (segment, numbers)| {
+            let own = segment.column(field)?.originals.as_ref()?;
+            let mut live = (0..segment.len()).filter(|doc| new_number(numbers, *doc).is_some());
+            live.try_fold(all, |all, doc| all.with(own.get(doc)))
+        });
     let columns = || inputs.iter().filter_map(|input| input.0.column(field));
     let has_sort_keys = columns().any(|column| !column.sort_numbers.is_empty());
     for (segment, numbers) in inputs {

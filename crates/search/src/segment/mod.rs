@@ -5,6 +5,7 @@ mod block;
 mod build;
 mod column;
 mod combine;
+mod originals;
 mod terms;
 mod trigrams;
 
@@ -119,6 +120,11 @@ pub(crate) fn hash_key(key: &[u8]) -> u64 {
 fn shrink<T>(list: &mut Vec<T>) -> usize {
     list.shrink_to_fit();
     allocated_bytes(list)
+}
+
+/// Returns at most `count` items. Unlike `collect`, this does not make a set count all its documents.
+pub(crate) fn first_docs(mut docs: impl Iterator<Item = Doc>, count: usize) -> Vec<Doc> {
+    std::iter::from_fn(|| docs.next()).take(count).collect()
 }
 
 pub(crate) fn to_list(docs: &Bitmap) -> Vec<Doc> {

@@ -15,6 +15,8 @@ use crate::{Context, Error};
 /// A search for each item of a list is faster than a merge, if the other one is this much longer.
 const SEARCH_RATIO: usize = 8;
 
+const HASHED_TERMS_MIN: u32 = 256;
+
 /// A tag is frequent if one in this many documents has it.
 const FREQUENT_DIVISOR: u32 = 8;
 
@@ -34,7 +36,7 @@ pub(crate) struct Terms {
     /// The sum of `counts`.
     posting_count: u64,
     trigrams: Trigrams,
-    /// Only for the tags of a large segment, because a query may list hundreds of IDs.
+    /// Empty in a small dictionary.
     by_name: HashTable<u32>,
     /// The documents of the frequent tags. Sorted by term.
     sets: Vec<(u32, Bitmap)>,
@@ -203,6 +205,12 @@ impl Terms {
         self.counts.shrink_to_fit();
         self.skips.shrink_to_fit();
         self.trigrams = Trigrams::new(&self.names);
+        if self.len() >= HASHED_TERMS_MIN {
+            let hash = |term: &u32| hash_key(self.names.get(*term));
+            self.by_name.reserve(self.names.len() as usize, hash);
+            (0..self.names.len())
+                .for_each(|term| _ = self.by_name.insert_unique(hash(&term), term, hash));
+        }
     }
 
     /// Like [`Terms::seal`], for the tags of a segment with `doc_count` documents.
@@ -211,10 +219,6 @@ impl Terms {
         if doc_count < LARGE_DOCS_MIN {
             return;
         }
-        let hash = |term: &u32| hash_key(self.names.get(*term));
-        self.by_name.reserve(self.names.len() as usize, hash);
-        (0..self.names.len())
-            .for_each(|term| _ = self.by_name.insert_unique(hash(&term), term, hash));
         let set = |term| {
             let mut docs = Vec::new();
             self.visit(term, |posting| docs.push(posting.doc));

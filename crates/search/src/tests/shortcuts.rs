@@ -114,3 +114,33 @@ fn spatial_index_finds_the_shapes_of_a_scan() {
         }
     }
 }
+
+#[test]
+fn tags_with_few_values_are_loaded_without_their_documents() {
+    for distinct in [5, 5000] {
+        let (mut keys, mut view) = (Keys::default(), empty_view(SCHEMA));
+        for batch in 0..9 {
+            let change = |it: usize| {
+                (
+                    format!("k{it}"),
+                    hash(&[(["g", "g", "x"][it % 3], format!(" A,{}", it % distinct))]),
+                )
+            };
+            view = keys.write(view, (200 * batch..200 * batch + 220).map(change).collect());
+        }
+        let merged = view.next_merge(None).expect("a merge is due").run();
+        let view = view.with_merged(merged);
+        let rows = |names: &[&str], host: &mut Keys| {
+            let load = Step::Load(
+                names.iter().map(|it| (it.as_bytes().into(), it.as_bytes().into())).collect(),
+            );
+            let mut pipeline =
+                Aggregation::new(view.definition(), parse(&view, "*")?, vec![load], (None, false))?;
+            let cx = &mut Context::new(host, usize::MAX);
+            pipeline.run(view.clone(), cx).and_then(|()| pipeline.read(usize::MAX, cx))
+        };
+        let expected = rows(&["g", "absent"], &mut keys);
+        assert_eq!(rows(&["g"], &mut keys), expected);
+        assert_eq!(rows(&["g"], &mut Keys::default()) == expected, distinct == 5);
+    }
+}

@@ -143,13 +143,13 @@ impl Keyspace<'_> {
         let Some(tier) = self.store.tier.filter(|tier| !tier.demotes_all()) else { return };
         let (access, promotion) = (self.access_clock(), self.effects.cold_values.promotion);
         let Some(mut entry) = self.db_for_key_mut(self.db, key).find_to_move(key) else { return };
-        entry.record_access(|bits| access.after_access(bits));
-        match entry.stub_location().zip(fetches) {
-            Some((location, fetches)) if promotion.admits(entry.was_read()) => {
+        match (entry.stub_location(), fetches) {
+            (Some(location), Some(fetches)) if promotion.admits(entry.was_read()) => {
                 fetches.request(tier, location)
             }
-            Some(_) => entry.set_was_read(true),
-            None => {}
+            (Some(_), Some(_)) => entry.set_was_read(true),
+            (Some(_), None) => {}
+            (None, _) => entry.record_access(|bits| access.after_access(bits)),
         }
         drop(entry);
         self.db_for_key_mut(self.db, key).close_entry(Some(key));
@@ -160,6 +160,7 @@ impl Keyspace<'_> {
         if !self.is_locked(key.id()) && self.cold_location(key).is_some_and(|it| fetches.has(it)) {
             // After a failed read, the value stays cold.
             _ = self.load_value(key, Some(fetches));
+            self.record_copy_read(key, None);
         }
     }
 

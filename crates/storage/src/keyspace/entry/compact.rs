@@ -304,7 +304,7 @@ impl Entry {
 
     /// Returns a lower bound for the expiry times of the fields, if the value is a hash with any.
     #[inline]
-    pub(in crate::keyspace) fn min_field_expiry_ms(&self) -> Option<u64> {
+    pub fn min_field_expiry_ms(&self) -> Option<u64> {
         match self.obj() {
             Some(Obj::Hash(hash)) => hash.min_expiry_ms(),
             _ if self.is_compact() && self.stored_options() != 0 => self.parts().field_expiry_ms,

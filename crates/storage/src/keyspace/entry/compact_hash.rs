@@ -24,6 +24,7 @@ use super::compact::{
 use super::{Entry, Occasion};
 use crate::keyspace::compact::Template;
 use crate::keyspace::obj::Obj;
+use crate::keyspace::obj::ObjType;
 
 /// A larger hash would take long to expand.
 const LISTPACK_BYTES_MAX: usize = 4096;
@@ -55,6 +56,14 @@ struct Encoded {
     template: Option<Arc<Template>>,
     field_expiry_ms: Option<u64>,
     payload: Vec<u8>,
+}
+
+impl Entry {
+    /// Returns a compact hash for reading single fields, without expanding it.
+    pub fn as_compact_hash(&self) -> Option<HashRef<'_>> {
+        (self.is_compact() && self.kind() == ObjType::Hash)
+            .then(|| HashRef::Compact(CompactHash::new(self.parts())))
+    }
 }
 
 impl HashRef<'_> {

@@ -7,7 +7,7 @@ use std::ptr::NonNull;
 
 use tsubame_types::table::Ref;
 
-use super::compact_hash::{CompactHash, HashRef};
+use super::compact_hash::HashRef;
 use super::{Entry, ValueRef};
 use crate::keyspace::obj::{Obj, ObjType, Typed, WrongType};
 use crate::keyspace::str_ref::StrRef;
@@ -129,8 +129,8 @@ impl<'a> KeyRef<'a> {
     }
 
     fn compact_hash(self) -> Result<HashRef<'a>, WrongType> {
-        let entry = Some(self.entry()).filter(|it| it.kind() == ObjType::Hash).ok_or(WrongType)?;
-        let hash = HashRef::Compact(CompactHash::new(entry.parts()));
+        let entry = self.entry();
+        let hash = entry.as_compact_hash().ok_or(WrongType)?;
         // SAFETY: the parts are owned by the entry's allocation, which lives for 'a.
         Ok(unsafe { mem::transmute::<HashRef<'_>, HashRef<'a>>(hash) })
     }
