@@ -1,6 +1,7 @@
 //! Commands that pop list elements: LPOP, RPOP and LMPOP.
 
 use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::pending_list_bytes;
 use tsubame_types::list::{End, List};
 
 use super::{bulk_value, node_limit, notify_popped, parse_end};
@@ -123,6 +124,8 @@ pub(super) fn pop_one(
     bulk_value(&mut cx.reply, value);
     list.remove_end(end, limit);
     let is_empty = list.is_empty();
+    let pending_bytes = pending_list_bytes(key.bytes.len(), list);
+    cx.ks.report_pending_bytes(&key, pending_bytes);
     notify_popped(cx, &key, end, 1, is_empty);
     if with_key {
         cx.ks.propagate_as(|cmd| cmd.arg(pop_command_name(end)).arg(key_name));

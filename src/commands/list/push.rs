@@ -1,7 +1,7 @@
 //! Commands that add or replace elements: LPUSH, RPUSH, LPUSHX, RPUSHX, LINSERT, LSET.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{NotifyClass, pending_list_bytes};
 use tsubame_types::list::{End, List};
 
 use super::node_limit;
@@ -144,6 +144,8 @@ fn push(cx: &mut Cx<'_>, args: &Args<'_>, end: End, must_exist: bool) -> Command
     list.load_end(end, 0, loader)?;
     list.push(end, (2..args.len()).map(|index| args.at(index)), limit);
     let len = list.len();
+    let pending_bytes = pending_list_bytes(key.bytes.len(), list);
+    cx.ks.report_pending_bytes(&key, pending_bytes);
     let event = match end {
         End::Head => "lpush",
         End::Tail => "rpush",

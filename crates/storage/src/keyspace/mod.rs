@@ -62,6 +62,7 @@ pub use detached::DetachedEntries;
 pub use documents::{ChangedDocuments, DatabaseReset, DocumentReader, DocumentReaders, SEARCH_DB};
 pub use entry::{
     EMBEDDED_BYTES_MAX, Entry, Expanded, Expansions, HashRef, KeyRef, Occasion, ValueRef,
+    pending_list_bytes,
 };
 pub use events::{Event, Invalidation, NotifyClass, Subkeys};
 pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionOrder, EvictionPool};

@@ -169,6 +169,17 @@ impl Keyspace<'_> {
         Some(self.key_ref(self.db_for_key(self.db, key).find(key)?))
     }
 
+    /// Reports the pending bytes of the value that was last looked up for writing, after its change.
+    /// This is optional, and saves the write hook a second lookup.
+    #[inline]
+    pub fn report_pending_bytes(&mut self, key: &Key<'_>, bytes: usize) {
+        let db = self.db_for_key_mut(self.db, key);
+        debug_assert!(db.find(key).is_some_and(|it| it.pending_bytes() == bytes));
+        if db.pending.is_open(key) {
+            db.pending.close(bytes);
+        }
+    }
+
     /// Counts the pending bytes of a key that has changed. Makes a collection compact if the running
     /// command has created it with several elements. Such a record is rarely changed again soon,
     /// except by a script.

@@ -241,19 +241,16 @@ impl Entry {
     }
 
     fn pending_object_bytes(&self) -> usize {
-        // At most half of a listpack is backlens.
-        let of_len = |len| if len <= COLLECTION_BYTES_MAX { OBJECT_BYTES + len / 2 } else { 0 };
         let bytes = match self.obj() {
             Some(Obj::Raw(text)) => pending_string_bytes(text.len()),
             Some(Obj::Long(text)) => pending_string_bytes(text.len()),
             Some(Obj::Hash(hash)) => compact_hash::pending_bytes(hash),
-            Some(Obj::Set(Set::Listpack(pack))) => of_len(pack.bytes()),
-            Some(Obj::Set(Set::Intset(ints))) => of_len(ints.as_bytes().len()),
-            Some(Obj::Zset(zset)) => zset.as_listpack().map_or(0, |pack| of_len(pack.bytes())),
-            Some(Obj::List(list)) => match list.as_listpack() {
-                Some(pack) => of_len(pack.bytes()),
-                None => return list.pending_bytes(),
-            },
+            Some(Obj::Set(Set::Listpack(pack))) => pending_pack_bytes(pack.bytes()),
+            Some(Obj::Set(Set::Intset(ints))) => pending_pack_bytes(ints.as_bytes().len()),
+            Some(Obj::Zset(zset)) => {
+                zset.as_listpack().map_or(0, |pack| pending_pack_bytes(pack.bytes()))
+            }
+            Some(Obj::List(list)) => return pending_list_bytes(self.key_span().1, list),
             Some(Obj::Stream(stream)) => return stream.entries.pending_bytes(),
             _ => 0,
         };
@@ -560,6 +557,21 @@ impl<T> Clone for Shared<'_, T> {
 }
 
 impl<T> Copy for Shared<'_, T> {}
+
+/// Returns [`Entry::pending_bytes`] for a list whose key has `key_len` bytes.
+#[inline]
+pub fn pending_list_bytes(key_len: usize, list: &List) -> usize {
+    match list.as_listpack() {
+        Some(pack) if key_len <= u8::MAX.into() => pending_pack_bytes(pack.bytes()),
+        _ => list.pending_bytes(),
+    }
+}
+
+/// At most half of a listpack is backlens.
+#[inline]
+fn pending_pack_bytes(len: usize) -> usize {
+    if len <= COLLECTION_BYTES_MAX { OBJECT_BYTES + len / 2 } else { 0 }
+}
 
 #[inline]
 fn pending_string_bytes(len: usize) -> usize {

@@ -53,7 +53,7 @@ use tsubame_base::sys::size_class;
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::{Pointer, RefMut, prefetch_line};
 
-pub use self::compact::{Expanded, Occasion};
+pub use self::compact::{Expanded, Occasion, pending_list_bytes};
 pub use self::compact_hash::HashRef;
 pub use self::key_ref::{Expansions, KeyRef};
 pub(super) use self::residency::Residency;
