@@ -135,6 +135,9 @@ const QUERY_BUFFER_IDLE_MS: u64 = 2000;
 /// A client that has been idle for longer than this loses the copy that `DUMP-PIECES` has taken.
 const OPEN_DUMP_IDLE_MS: u64 = 60_000;
 
+/// A client that has closed its end may still read, so its query is cancelled only after this time.
+const HALF_CLOSED_WAIT_MS: u64 = 1000;
+
 /// Minimum reported size of a client's reply buffer.
 const REPLY_BUFFER_BYTES_MIN: u32 = 1024;
 
@@ -500,6 +503,12 @@ impl Conn {
         self.query_peak = len.max(missing);
         if idle_ms > OPEN_DUMP_IDLE_MS && self.client.pending_reply.is_none() {
             self.client.dump = None;
+        }
+        if self.read_closed
+            && idle_ms > HALF_CLOSED_WAIT_MS
+            && let Some(pending) = &self.client.pending_reply
+        {
+            pending.abandon();
         }
         self.output.charge_if_slow(now_ms);
         self.resize_reply_buffer(executor);

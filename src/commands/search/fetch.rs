@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tsubame_base::shard::{LockTarget, ShardSet};
+use tsubame_base::sys::TemporaryMemory;
 use tsubame_search::{Definition, Fetched, Host, Name, Selection};
 use tsubame_storage::keyspace::{Key, Keyspace, SEARCH_DB, key_slot, prefetch_keys};
 use tsubame_storage::tier::Fetches;
@@ -110,9 +111,14 @@ impl Attempt<'_> {
             }
             Place::Pool(_) => {
                 let request = request.clone();
-                self.with_latches(request.shards, move |server, ks| {
-                    request.copy(server, ks, ks.store.tier.map(|_| Fetches::default()))
-                })
+                let (copies, memory) = self.with_latches(request.shards, move |server, ks| {
+                    let (memory, promotions) =
+                        (TemporaryMemory::default(), ks.store.tier.map(|_| Fetches::default()));
+                    Ok((memory.measure(|| request.copy(server, ks, promotions))?, memory))
+                })?;
+                // This thread frees what the worker has allocated.
+                memory.set_after_free(0);
+                Ok(copies)
             }
         }
     }

@@ -4,6 +4,7 @@
 //! Such a command starts the work and stops with [`WaitReason::Completion`].
 //! When the work is done, the command is executed again and picks up the result.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tsubame_base::shared_bytes::SharedBytes;
@@ -15,7 +16,13 @@ use crate::session::Message;
 
 /// The receiving end of a one-shot result that a client waits for.
 #[derive(Debug)]
-pub struct PendingReply(Arc<OnceLock<Outcome>>);
+pub struct PendingReply(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    outcome: OnceLock<Outcome>,
+    is_abandoned: AtomicBool,
+}
 
 /// The outcome of work that ran on another thread.
 #[derive(Debug, Clone)]
@@ -30,14 +37,14 @@ pub struct Outcome {
 /// The sending end of a [`PendingReply`], owned by the thread that does the work.
 #[derive(Debug)]
 pub struct Completion {
-    outcome: Arc<OnceLock<Outcome>>,
+    shared: Arc<Shared>,
     worker: usize,
 }
 
 impl Completion {
     /// Returns `true` if the client has gone, so that nothing would read the result.
     pub fn is_abandoned(&self) -> bool {
-        Arc::strong_count(&self.outcome) == 1
+        Arc::strong_count(&self.shared) == 1 || self.shared.is_abandoned.load(Ordering::Relaxed)
     }
 
     /// Publishes the result and wakes the client's worker.
@@ -48,7 +55,7 @@ impl Completion {
     /// Like [`Completion::complete`], but also passes the reply and the duration.
     pub fn complete_with(self, server: &Server, outcome: Outcome) {
         // Cannot fail: this method consumes `self`, so the value is set only once.
-        let _ = self.outcome.set(outcome);
+        let _ = self.shared.outcome.set(outcome);
         server.post(self.worker, Message::Retry);
     }
 }
@@ -56,13 +63,18 @@ impl Completion {
 impl PendingReply {
     /// Creates a pending reply for a client of `worker`, and the handle that completes it.
     pub fn new(worker: usize) -> (PendingReply, Completion) {
-        let outcome = Arc::new(OnceLock::new());
-        (PendingReply(outcome.clone()), Completion { outcome, worker })
+        let shared = Arc::<Shared>::default();
+        (PendingReply(shared.clone()), Completion { shared, worker })
+    }
+
+    /// Allows the work to end early with an error, because the client has probably gone.
+    pub fn abandon(&self) {
+        self.0.is_abandoned.store(true, Ordering::Relaxed);
     }
 
     /// Returns the outcome, or `None` if the work is still running.
     pub fn outcome(&self) -> Option<&Outcome> {
-        self.0.get()
+        self.0.outcome.get()
     }
 
     /// Starts the work with `start` on the first call, and returns its result on a later call.

@@ -116,6 +116,12 @@ impl Drop for ReadGuard<'_> {
     }
 }
 
+impl Drop for State {
+    fn drop(&mut self) {
+        self.memory.set_after_free(0);
+    }
+}
+
 impl Reader {
     /// Looks up some fields of keys whose shards are latched.
     pub fn versions(&self, keys: &[Name], selection: &Selection) -> Vec<Version> {
@@ -156,7 +162,8 @@ impl Reader {
             let stored = (state.bytes < self.bytes_max).then(copy).flatten();
             state.bytes += entry_bytes(key, stored.as_ref());
             state.is_full |= state.bytes > self.bytes_max / 2;
-            state.memory.set(state.bytes);
+            // The allocator rounds a size up by at most a quarter.
+            state.memory.set(state.bytes + state.bytes / 4);
             state.changed.insert(key.into(), stored);
         }
     }

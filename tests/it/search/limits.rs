@@ -21,11 +21,39 @@ fn long_query_blocks_no_writer_and_ends_with_its_client_or_timeout() {
         let (_slow, id) = park_with_id(&server, &["FT.SEARCH", "i", &slow_query(), "TIMEOUT", "0"]);
         run(client, &["HSET d:1 g x", &format!("CLIENT KILL ID {id}")]);
     }
+    for _ in 0..7 {
+        drop(park_with_id(&server, &["FT.SEARCH", "i", &slow_query(), "TIMEOUT", "0"]));
+    }
+    wait_until("the queries of closed connections end", || {
+        info(client, "clients", "connected_clients") == "1"
+    });
     // This needs a thread of the pool.
-    assert_eq!(keys(client, "%word1x% @g:{x}"), "d:1");
     let reply = query(client, &slow_query(), &["TIMEOUT", "1"]);
     assert_eq!(reply.to_string(), "-Timeout limit was reached");
     assert_eq!(index_info(client, "queries_timed_out"), ":1");
+}
+
+#[test]
+fn query_that_loads_every_document_evicts_nothing() {
+    let server = start(&[&["--maxmemory-policy", "allkeys-lru"], UNCOMPRESSED].concat());
+    let (client, text) = (&mut server.client(), "x".repeat(3000));
+    run(client, &[CREATE]);
+    (0..9000).for_each(|number| run(client, &[&format!("HSET d:{number} count 1 other {text}")]));
+    let limit = info(client, "memory", "used_memory").parse::<u64>().expect("a number") * 13 / 10;
+    run(client, &[&format!("CONFIG SET maxmemory {limit}")]);
+    let mut reader = server.client();
+    let queries = std::thread::spawn(move || {
+        [(); 3].map(|()| {
+            call(&mut reader, "FT.AGGREGATE i * LOAD * GROUPBY 0 REDUCE COUNT 0 TIMEOUT 0")
+        })
+    });
+    for number in (0..9000).cycle().take_while(|_| !queries.is_finished()) {
+        run(client, &[&format!("HINCRBY d:{number} count 1")]);
+    }
+    assert_eq!(info(client, "stats", "evicted_keys"), "0");
+    for reply in queries.join().expect("the queries end") {
+        assert!(reply.contains("9000"), "{reply}");
+    }
 }
 
 #[test]

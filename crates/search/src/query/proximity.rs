@@ -37,12 +37,13 @@ pub(super) fn filter(
         return Ok(matched.docs.clone());
     }
     let (docs, mut kept) = (to_list(&matched.docs), Vec::new());
-    visit_positions(segment, &operands, &docs, cx, |index, lists| {
+    visit_positions(segment, &operands, &docs, cx, |index, lists, cx| {
         let is_close = match proximity.is_in_order {
             true => is_close_in_order(lists, proximity),
-            false => is_close_in_any_order(lists, proximity),
+            false => is_close_in_any_order(lists, proximity, cx)?,
         };
         kept.extend(is_close.then_some(docs[index]));
+        Ok(())
     })?;
     Ok(to_bitmap(kept, segment.len()))
 }
@@ -56,11 +57,12 @@ pub(super) fn distances(
     cx: &mut Context<'_>,
 ) -> Result<Vec<f64>, Error> {
     let mut distances = vec![1.0; docs.len()];
-    visit_positions(segment, operands, docs, cx, |index, lists| {
+    visit_positions(segment, operands, docs, cx, |index, lists, _| {
         let present = lists.iter().filter(|list| !list.is_empty());
         let squares =
             present.clone().zip(present.skip(1)).map(|(a, b)| least_distance(a, b).powi(2));
         distances[index] = squares.sum::<f64>().sqrt().floor().max(1.0);
+        Ok(())
     })?;
     Ok(distances)
 }
@@ -71,7 +73,7 @@ fn visit_positions(
     operands: &[&Matched<'_>],
     docs: &[Doc],
     cx: &mut Context<'_>,
-    mut visit: impl FnMut(usize, &mut [&[Located]]),
+    mut visit: impl FnMut(usize, &mut [&[Located]], &mut Context<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     for (number, chunk) in docs.chunks(CHUNK_DOCS).enumerate() {
         let (mut all, mut count) = (Vec::with_capacity(operands.len()), 0);
@@ -79,6 +81,7 @@ fn visit_positions(
             let mut list = Vec::new();
             collect(segment, operand, chunk, &mut list, cx)?;
             count += list.len();
+            cx.charge(list.len())?;
             cx.check_room(count * size_of::<Located>())?;
             list.sort();
             list.dedup();
@@ -92,7 +95,7 @@ fn visit_positions(
                 lists.extend(rest.split_off(..len));
             }
             cx.charge(lists.len() * (1 + lists.iter().map(|it| it.len()).max().unwrap_or(0)))?;
-            visit(number * CHUNK_DOCS + index, &mut lists);
+            visit(number * CHUNK_DOCS + index, &mut lists, cx)?;
         }
     }
     Ok(())
@@ -151,11 +154,16 @@ fn is_close_in_order(lists: &mut [&[Located]], proximity: Proximity) -> bool {
 }
 
 /// Moves a window over the occurrences. Two operands cannot use the same position.
-fn is_close_in_any_order(lists: &mut [&[Located]], proximity: Proximity) -> bool {
+fn is_close_in_any_order(
+    lists: &mut [&[Located]],
+    proximity: Proximity,
+    cx: &mut Context<'_>,
+) -> Result<bool, Error> {
     loop {
         if lists.iter().any(|list| list.is_empty()) {
-            return false;
+            return Ok(false);
         }
+        cx.charge(lists.len())?;
         // Of two lists at the same position, the one that continues sooner moves on.
         lists.compact_sort_by_key(|list| {
             (list[0].1, list.get(1).map_or(u32::MAX, |it| it.1.position))
@@ -163,7 +171,7 @@ fn is_close_in_any_order(lists: &mut [&[Located]], proximity: Proximity) -> bool
         let shared = lists.windows(2).position(|pair| pair[0][0].1 == pair[1][0].1);
         let (first, last) = (lists[0][0].1, lists[lists.len() - 1][0].1);
         if shared.is_none() && is_within(first, last, lists.len(), proximity) {
-            return true;
+            return Ok(true);
         }
         let moved = &mut lists[shared.unwrap_or(0)];
         *moved = &moved[1..];
