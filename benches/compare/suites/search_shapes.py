@@ -26,7 +26,7 @@ QUERIES = {
         "FT.SEARCH i how|do|rotate|encryption|key|bucket|amazon|account SCORER BM25",
     "Prefix": "FT.SEARCH i enc*",
     "Word and prefix in one field": "FT.SEARCH i '@title:(describe ins*)'",
-    "Suffix": "FT.SEARCH i @title:*ployment",
+    "Suffix search": "FT.SEARCH i @title:*ployment",
     "Infix": "FT.SEARCH i @title:*ploym*",
     "Infix of a tag": "FT.SEARCH i @uid:{*12345*}",
     "Fuzzy word, one edit": "FT.SEARCH i %kerbros%",
