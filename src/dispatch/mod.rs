@@ -55,7 +55,7 @@ pub use replay::{
 pub use reporting::monitor::feed_always as feed_monitors;
 pub use shard_walk::{LATCH_HOLD_US, ShardWalk};
 pub use task::{TASK_SLICE_US, Task, TaskProgress, Ticket, on_worker, under_barrier};
-pub use tiering::demotion_target_bytes;
+pub use tiering::{demotion_target_bytes, read_requested};
 pub use transaction::fiber::{
     BUSY_SLICE_US_MAX, Context, Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool,
     Suspension, TimeSlice,

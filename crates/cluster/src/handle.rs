@@ -194,7 +194,8 @@ impl ClusterHandle {
     /// Excludes the queues from `maxmemory`. Returns the size of the longest one.
     fn exclude_queues(&self, cluster: &Cluster) -> usize {
         let bytes = cluster.longest_queue_bytes();
-        self.queue_memory.set(bytes - bytes % EXCLUSION_STEP_BYTES);
+        // The allocator rounds a size up by at most a quarter.
+        self.queue_memory.set((bytes - bytes % EXCLUSION_STEP_BYTES) / 4 * 5);
         bytes
     }
 

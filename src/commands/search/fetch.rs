@@ -11,7 +11,7 @@ use tsubame_storage::tier::Fetches;
 use super::attempt::{Attempt, Place, cancelled};
 use super::error;
 use crate::commands::{CommandError, LockScope, Stop};
-use crate::dispatch::on_worker;
+use crate::dispatch::{on_worker, read_requested};
 use crate::server::Server;
 use crate::server::search::{
     Index, LOAD_BATCH_KEYS, Reader, Snapshot, Stored, Version, read_sources,
@@ -82,8 +82,8 @@ impl Attempt<'_> {
             }
             sources.extend(read_sources((&server.search, store), batch, wanted, self.now_ms)?);
         }
-        if let Some((mut fetches, tier)) = promotions.filter(|it| it.bytes() > 0).zip(store.tier) {
-            fetches.read(tier);
+        if let Some(mut fetches) = promotions.filter(|it| it.bytes() > 0) {
+            read_requested(server, &mut fetches);
             self.with_latches(shards, move |_, ks| {
                 request
                     .names
@@ -113,7 +113,7 @@ impl Attempt<'_> {
                 let request = request.clone();
                 let (copies, memory) = self.with_latches(request.shards, move |server, ks| {
                     let (memory, promotions) =
-                        (TemporaryMemory::default(), ks.store.tier.map(|_| Fetches::default()));
+                        (TemporaryMemory::default(), ks.store.is_tiered().then(Fetches::default));
                     Ok((memory.measure(|| request.copy(server, ks, promotions))?, memory))
                 })?;
                 // This thread frees what the worker has allocated.

@@ -417,3 +417,10 @@ fn cold_keys<'a>(
     let cold = |key| Some(ColdKey { db: ks.db, key, location: needed_record(ks, command, &key)? });
     keys.filter(|key| ks.is_latched(key)).filter_map(cold).collect()
 }
+
+/// Blocks until the requested records have been read. Must not be called on a worker.
+pub fn read_requested(server: &Server, fetches: &mut Fetches) {
+    if let Some(tier) = server.engine.store.tier {
+        fetches.read(tier);
+    }
+}

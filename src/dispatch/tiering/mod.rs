@@ -7,6 +7,7 @@
 //! | A handler is about to run | [`load`] |
 //! | A command runs in a transaction | [`NestedReads`] |
 //! | Replay and blocked commands read in advance | [`is_needed`], [`request`], [`read_on_worker`], [`read_suspended`] |
+//! | A search query loads values on a pool | [`read_requested`] |
 //! | A write serves blocked clients | [`prepare_commit`], [`finish_command`], [`continue_serving`] |
 //! | `maxmemory` is enforced | [`is_overdrawn`], and the methods in [`eviction`] and [`demotion`] |
 //!
@@ -20,6 +21,7 @@ mod eviction;
 pub(super) use blocked_values::{
     continue_serving, finish_command, has_keyspace_waiter, prepare_commit,
 };
+pub use cold_values::read_requested;
 pub(super) use cold_values::{
     NestedReads, is_needed, is_overdrawn, load, prepare_command, read_on_worker, read_suspended,
     request,

@@ -219,6 +219,7 @@ fn failed_writes_and_lengths_expand_nothing() {
     assert_replies(client, &[("HSET h a 1 b 2", ":2")]);
     let usage =
         |client: &mut Client| ["k1", "h"].map(|key| call(client, &format!("MEMORY USAGE {key}")));
+    wait_until("the hash is compact", || usage(client)[1] == ":24");
     let before = usage(client);
     for line in ["INCR k1", "LPOP k1", "PFADD k1 a", "LPOP h", "INCR h"] {
         assert!(call(client, line).starts_with('-'), "{line}");
