@@ -247,6 +247,8 @@ impl Core {
             // Both nodes get new handles: one is retired, and the other may be in a long backoff.
             self.registry.remove(from.addr());
             self.registry.remove(to);
+            // Requests can complete on the new primary as soon as the view is replaced.
+            self.counters.promotions.add(1);
         }
         let event = adopted_event(&old.snapshot, &snapshot);
         let view = View::new(Arc::new(snapshot), &self.registry, overlay, &self.config);
@@ -258,7 +260,6 @@ impl Core {
         if let Some((from, to)) = failover {
             from.retire();
             log::primary_changed(from.addr(), &to);
-            self.counters.promotions.add(1);
             self.events.emit(&TopologyEvent::Promoted { from: from.addr().clone(), to });
         }
         // Requests that are waiting for a disconnected node may now have a different route.
