@@ -20,8 +20,10 @@ use super::large::{LargeCopies, Output};
 use super::limit::CopyLimit;
 use super::{MEMORY_BYTES_MAX, SnapshotHandle};
 
-/// Walkers pause while more than this many bytes are queued.
+/// The bounds of [`SharedState::queued_bytes_max`], and the divisor of the memory limit between them.
 pub(super) const QUEUED_BYTES_MAX: usize = 16 << 20;
+const QUEUED_BYTES_MIN: usize = 1 << 20;
+const QUEUE_DIVISOR: usize = 16;
 
 /// Walkers also pause while stubs for this many bytes are queued. Each stub keeps a block of tiered
 /// storage from being reused, so it must not wait for long.
@@ -37,6 +39,8 @@ const PART_BYTES: usize = 32 * 1024;
 /// The state that all threads of one snapshot share.
 #[derive(Default)]
 pub(super) struct SharedState {
+    /// The memory limit of the server at the start, in bytes, or 0.
+    pub(super) memory_limit: u64,
     /// The bytes that are waiting to be sequenced, and the sequenced bytes that are waiting to be
     /// written.
     pub(super) unsequenced_bytes: AtomicUsize,
@@ -65,6 +69,14 @@ pub(super) struct SharedState {
 }
 
 impl SharedState {
+    /// Walkers pause while more than this many bytes are queued. Twice as many are spilled.
+    pub(super) fn queued_bytes_max(&self) -> usize {
+        match self.memory_limit as usize {
+            0 => QUEUED_BYTES_MAX,
+            limit => (limit / QUEUE_DIVISOR).clamp(QUEUED_BYTES_MIN, QUEUED_BYTES_MAX),
+        }
+    }
+
     pub(super) fn abort(&self) {
         self.has_failed.store(true, Ordering::Relaxed);
     }
@@ -115,7 +127,7 @@ impl SharedState {
                 self.spooled_memory_bytes() > MEMORY_BYTES_MAX + (1 << 20)
                     || unsequenced > deferred + QUEUED_BYTES_MAX
             }
-            false => self.unwritten_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX,
+            false => self.unwritten_bytes.load(Ordering::Relaxed) > self.queued_bytes_max(),
         };
         is_behind || self.unread_node_bytes.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
     }
@@ -128,7 +140,7 @@ impl SharedState {
     /// Returns `true` if walkers must pause.
     pub(super) fn is_full(&self) -> bool {
         let unsequenced = self.unsequenced_bytes.load(Ordering::Relaxed);
-        unsequenced + self.unwritten_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
+        unsequenced + self.unwritten_bytes.load(Ordering::Relaxed) > self.queued_bytes_max()
             || self.unread_bytes.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
     }
 }

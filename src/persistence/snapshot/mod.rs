@@ -47,9 +47,8 @@ use crate::server::Server;
 use crate::server::slot_migrations::SlotMigration;
 use crate::session::Message;
 
-/// Queued output beyond this size is spilled to disk. Only entries copied by writers can reach the
-/// limit, because walkers pause earlier.
-const MEMORY_BYTES_MAX: usize = 32 << 20;
+/// The most output that is queued in memory while it can be spilled to disk.
+const MEMORY_BYTES_MAX: usize = 2 * copier::QUEUED_BYTES_MAX;
 
 /// How often the snapshot threads check for cancellation and shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -187,7 +186,8 @@ pub(crate) fn take_with_permit(
     let SnapshotOptions { encoder, header, has_checksum, at_snapshot_point, handle } = options;
     let (sender, fragments) = channel();
     let limit = CopyLimit::new(server.memory.snapshot_backpressure.clone());
-    let shared = Arc::new(SharedState { handle, limit, ..SharedState::default() });
+    let memory_limit = server.engine.store.compaction.memory_limit();
+    let shared = Arc::new(SharedState { memory_limit, handle, limit, ..SharedState::default() });
     let config = server.config.clone();
     let copier = Copier {
         encoder,
@@ -201,7 +201,7 @@ pub(crate) fn take_with_permit(
     let point = point.wait(server).ok_or(SnapshotError::Cancelled)??;
     let scratch = server.memory.accounting.scratch_thread(&shared.temporary);
     let out = &mut UntrackedWriter { out, scratch: &scratch };
-    let spool = Spool::new(spill_area(server), MEMORY_BYTES_MAX, &shared);
+    let spool = Spool::new(spill_area(server), 2 * shared.queued_bytes_max(), &shared);
     let (result, fragments) = std::thread::scope(|scope| {
         let (shared, point, producer) = (&*shared, &point, spool.producer());
         let checksum = has_checksum.then(Checksum::new);
