@@ -19,7 +19,7 @@ use crate::dispatch::{Executor, STACK_BYTES, under_barrier};
 use crate::persistence::{Persistence, reconcile_slots_with_keys};
 use crate::replication::{record_repl_id_in_aof, start_backlog};
 use crate::server::replication::ReplicaState;
-use crate::server::{RejectReason, Server};
+use crate::server::{PauseKind, RejectReason, Server};
 use crate::session::Message;
 
 /// A transaction that is still running has had a time slice within this time.
@@ -117,6 +117,19 @@ impl tsubame_consensus::Host for Host {
         let seen_ms = self.server.status.long_barrier_ms.load(Ordering::Relaxed);
         self.server.engine.store.lock_table.has_owners()
             || monotonic_ms() < seen_ms + SLICE_INTERVAL_MS
+    }
+
+    fn is_paused(&self) -> bool {
+        self.server.pause.kind(tsubame_base::sys::unix_ms()) == Some(PauseKind::All)
+    }
+
+    fn silent_replicas(&self) -> Vec<NodeId> {
+        let since_ms = monotonic_ms().saturating_sub(self.server.config.node_timeout_ms() / 2);
+        (self.server.replication.replicas().into_iter())
+            .filter(|it| it.state() == ReplicaState::Online)
+            .filter(|it| it.last_input_ms.load(Ordering::Relaxed) < since_ms)
+            .filter_map(|it| it.node)
+            .collect()
     }
 
     fn awaited_offset(&self) -> Option<u64> {

@@ -243,6 +243,7 @@ impl PrimaryLink {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.set_state(LinkState::Connecting);
+        self.server.replication.is_reading.store(true, Ordering::Relaxed);
         tracing::info!("Connecting to PRIMARY {host}:{port}");
         let mut connection =
             connect(&self.server, (host, port), repl_timeout(&self.server)).await?;
@@ -292,6 +293,7 @@ impl PrimaryLink {
             Some(id) => connection.request(&["REPLCONF", "set-cluster-node-id", id]).await?,
             None => connection.request(&["PING"]).await?,
         };
+        self.server.replication.is_reading.store(false, Ordering::Relaxed);
         // An authentication error is expected, since AUTH has not been sent yet.
         let accepted_errors = ["NOAUTH", "NOPERM", "ERR operation not permitted"];
         if !matches!(reply, Reply::Status(_))

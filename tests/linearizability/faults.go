@@ -206,12 +206,24 @@ func cutOffFromReplicas(r *round) {
 // cutClientPort leaves the victim its bus, and the connections that it opens itself.
 func cutClientPort(r *round) {
 	r.network.setRefusing(r.victim.index, true, r.victim.port)
-	stallClientProxy(r)
+	r.network.block(func(_ link, port int) bool { return port == r.victim.port })
+	r.requireRecovery()
 }
 
-// stallClientProxy lets the victim's client port accept connections, but forwards nothing.
+// stallClientProxy lets the victim's client port accept connections, but forwards nothing. The
+// proxy closes all connections, only the existing ones, or none.
 func stallClientProxy(r *round) {
-	r.network.block(func(_ link, port int) bool { return port == r.victim.port })
+	variant := r.random.IntN(3)
+	r.logf("proxy variant %d", variant)
+	if variant > 0 {
+		r.network.stall(r.victim.port)
+	}
+	if variant < 2 {
+		r.network.block(func(_ link, port int) bool { return port == r.victim.port })
+	}
+	if variant == 1 {
+		r.network.block(nil)
+	}
 	r.requireRecovery()
 }
 

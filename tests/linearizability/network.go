@@ -35,6 +35,7 @@ type network struct {
 	listeners   map[int][]*net.TCPListener // By node.
 	refusing    map[int]bool               // By port.
 	isBlocked   func(l link, port int) bool
+	stalledPort int // Its connections are held.
 }
 
 func newNetwork(parties int, fail func(error)) *network {
@@ -135,7 +136,15 @@ func (n *network) block(selected func(l link, port int) bool) {
 	}
 }
 
+// stall holds the data of all connections to a port, also of new ones.
+func (n *network) stall(port int) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	n.stalledPort = port
+}
+
 func (n *network) heal() {
+	n.stall(0)
 	n.block(nil)
 	for party := range n.parties {
 		n.setRefusing(party, false)
@@ -195,17 +204,17 @@ func (n *network) proxy(caller net.Conn, to, port int) {
 	if err != nil {
 		return
 	}
-	go n.forward(callee, caller, link{to, from})
-	n.forward(caller, callee, link{from, to})
+	go n.forward(callee, caller, link{to, from}, port)
+	n.forward(caller, callee, link{from, to}, port)
 }
 
-func (n *network) forward(from, to net.Conn, l link) {
+func (n *network) forward(from, to net.Conn, l link, port int) {
 	defer to.Close()
 	buffer := make([]byte, 16*1024)
 	for {
 		size, err := from.Read(buffer)
 		// EOF is held back like data.
-		if !n.awaitOpen(l) || err != nil {
+		if !n.awaitOpen(l, port) || err != nil {
 			return
 		}
 		if _, err := to.Write(buffer[:size]); err != nil {
@@ -215,10 +224,10 @@ func (n *network) forward(from, to net.Conn, l link) {
 }
 
 // awaitOpen waits while the link is held. It returns false if the link is cut.
-func (n *network) awaitOpen(l link) bool {
+func (n *network) awaitOpen(l link, port int) bool {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	for n.links[l] == held && !n.isCut(l) {
+	for (n.links[l] == held || n.stalledPort == port) && !n.isCut(l) {
 		n.changed.Wait()
 	}
 	return !n.isCut(l)

@@ -81,6 +81,10 @@ pub(crate) struct Status {
     pub(crate) closed_ports: Vec<NodeId>,
     /// See [`crate::Host::has_long_command`].
     pub(crate) has_long_command: bool,
+    /// See [`crate::Host::is_paused`].
+    pub(crate) is_paused: bool,
+    /// See [`crate::Host::silent_replicas`].
+    pub(crate) silent_replicas: Vec<NodeId>,
     /// It has started without data, has received none, and would not save any.
     pub(crate) is_empty_cache: bool,
     /// It has started without metadata, and has not been ready yet.

@@ -355,7 +355,7 @@ pub struct Replication {
     good_replicas: AtomicUsize,
     /// The offset up to which the primary's stream has been received, or 0 without a link.
     pub received: AtomicU64,
-    /// The link waits for more of that stream, rather than for this server.
+    /// The link waits for more of that stream, or has had no reply since it tried to connect.
     pub is_reading: AtomicBool,
     /// A snapshot with the current replication ID is being loaded while the old data is served
     /// (`repl-diskless-load swapdb`).

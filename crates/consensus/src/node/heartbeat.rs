@@ -106,15 +106,18 @@ impl Consensus {
         }
     }
 
-    /// Returns `true` if `node` is the primary, and the link has waited since the last probe for a
-    /// part of its log. A proxy that has stopped forwarding still accepts connections.
+    /// Returns `true` if `node` is the primary, and the link has received nothing since the last
+    /// probe while data in either direction is overdue. A proxy that has stopped forwarding still
+    /// accepts connections.
     fn is_stream_stuck(&self, state: &mut State, node: &NodeId) -> bool {
         let term = state.record().map(|record| record.term);
         let answer =
             state.answers.get(node).filter(|it| term.is_some() && it.0.active_term == term);
         let Some((primary, _)) = answer else { return false };
+        let is_unheard = primary.silent_replicas.contains(&state.view.me);
         let overdue = (self.host.awaited_offset())
-            .filter(|offset| *offset < primary.offset && !primary.has_long_command);
+            .filter(|offset| *offset < primary.offset || is_unheard)
+            .filter(|_| !primary.has_long_command && !primary.is_paused);
         std::mem::replace(&mut state.health.overdue_offset, overdue) == overdue && overdue.is_some()
     }
 

@@ -70,7 +70,15 @@ pub trait Host: BusHost {
     /// Returns `true` while a long command runs, for which the stream of a primary may wait.
     fn has_long_command(&self) -> bool;
 
+    /// Returns `true` while all commands are paused, including the handshake of a replica.
+    fn is_paused(&self) -> bool;
+
+    /// Returns the online replicas that have sent nothing for half the node timeout, although they
+    /// acknowledge each heartbeat.
+    fn silent_replicas(&self) -> Vec<NodeId>;
+
     /// Returns the offset at which a replica waits for more of the stream, if it is reading that.
+    /// It is 0 from an attempt to connect until the primary's first reply.
     fn awaited_offset(&self) -> Option<u64>;
 
     /// Returns the nodes that receive the replication stream of this server.

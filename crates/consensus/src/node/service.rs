@@ -194,6 +194,8 @@ impl Consensus {
             group: self.group_status(state),
             replication_id,
             has_long_command,
+            is_paused: self.host.is_paused(),
+            silent_replicas: self.host.silent_replicas(),
             is_empty_cache: status.offset == 0
                 && state.origin.as_ref().is_some_and(|it| !it.has_data)
                 && !self.host.is_persistent(),

@@ -326,6 +326,8 @@ impl State {
             fault: self.health.fault,
             closed_ports: self.health.closed_ports(),
             has_long_command: false,
+            is_paused: false,
+            silent_replicas: Vec::new(),
             is_empty_cache: false,
             is_leader: false,
             is_joining: self.is_joining(),

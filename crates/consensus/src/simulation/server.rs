@@ -327,6 +327,14 @@ impl Host for Server {
         self.setup.persistence != Persistence::None
     }
 
+    fn is_paused(&self) -> bool {
+        false
+    }
+
+    fn silent_replicas(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
     fn awaited_offset(&self) -> Option<u64> {
         None
     }
