@@ -47,7 +47,7 @@ static AGGREGATE: CommandSpec = CommandSpec {
         DIALECT,
         OTHERS,
     ],
-    run: Run::Manual(|cx, args| attempt::run(cx, args, aggregate)),
+    run: Run::Manual(|cx, args| attempt::run_query(cx, args, (aggregate, timeout_ms))),
     ..READ
 };
 
@@ -115,6 +115,10 @@ pub(super) fn aggregate(
     }
     write_page(reply, total, &rows, (id, common.format));
     Ok(())
+}
+
+pub(super) fn timeout_ms(args: &Args<'_>) -> Option<u64> {
+    Options::parse(Words(&Vec::from_iter(args.from(3).iter()))).ok()?.common.timeout_ms
 }
 
 /// Returns only the query of an `FT.AGGREGATE` without a cursor.

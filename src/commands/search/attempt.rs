@@ -44,6 +44,9 @@ pub(super) const TIMEOUT_MESSAGE: &str = "Timeout limit was reached";
 
 pub(super) type Handler = fn(&mut Attempt<'_>, &Args<'_>, &mut Reply<'_>) -> CommandResult;
 
+/// Returns the `TIMEOUT` option of a query, in milliseconds.
+pub(super) type TimeoutFn = fn(&Args<'_>) -> Option<u64>;
+
 /// One attempt of a command.
 pub(super) struct Attempt<'a> {
     pub server: &'a Arc<Server>,
@@ -87,6 +90,27 @@ pub(super) fn run(cx: &mut ManualCx<'_>, args: &Args<'_>, handler: Handler) -> C
     run_with_pool(cx, args, handler, pool)
 }
 
+/// Like [`run`], for a query, which also times out while it waits for a thread. Its worker calls
+/// this again at every cron tick.
+pub(super) fn run_query(
+    cx: &mut ManualCx<'_>,
+    args: &Args<'_>,
+    (handler, timeout_ms): (Handler, TimeoutFn),
+) -> CommandResult {
+    let server = cx.server;
+    let timeout = || match timeout_ms(args).unwrap_or(server.config.search_timeout.get()) {
+        0 => Duration::MAX,
+        timeout_ms => Duration::from_millis(timeout_ms),
+    };
+    if let Some(slot) = &mut cx.pending_reply
+        && slot.take_if(|it| it.expire_if_queued(timeout)).is_some()
+    {
+        server.search.catalog().get(args.at(1)).inspect(|it| it.failures.lock().timeouts += 1);
+        return Err(error(TIMEOUT_MESSAGE));
+    }
+    run(cx, args, handler)
+}
+
 /// Like [`run`], with the pool that takes over from the worker.
 pub(super) fn run_with_pool(
     cx: &mut ManualCx<'_>,
@@ -126,6 +150,9 @@ pub(super) fn start_on_pool(
     let (pending, completion) = PendingReply::new(cx.worker);
     **cx.pending_reply.as_mut().expect("the client can wait") = Some(pending);
     spawn_on_pool(cx.server, pool, move |server| {
+        if !completion.start() {
+            return;
+        }
         let (result, reply) = match job(&completion) {
             Ok(out) => (Ok(()), vec![out.into()]),
             Err(error) => (Err(error), Vec::new()),

@@ -53,7 +53,7 @@ static HYBRID: CommandSpec = CommandSpec {
         OTHERS,
     ],
     tips: &["nondeterministic_output"],
-    run: Run::Manual(|cx, args| attempt::run(cx, args, hybrid)),
+    run: Run::Manual(|cx, args| attempt::run_query(cx, args, (hybrid, timeout_ms))),
     ..READ
 };
 
@@ -116,6 +116,10 @@ pub(super) fn hybrid(
     reply.simple("execution_time");
     write_double(reply, started.elapsed().as_secs_f64() * 1000.0);
     Ok(())
+}
+
+pub(super) fn timeout_ms(args: &Args<'_>) -> Option<u64> {
+    Options::parse(Words(&Vec::from_iter(args.from(2).iter()))).ok()?.common.timeout_ms
 }
 
 /// Replies with one cursor for the documents of each side, as Redis does for `WITHCURSOR`.

@@ -53,7 +53,7 @@ static TAGVALS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of distinct values.",
     arity: Arity::Exactly(3),
     args: &[INDEX, Arg::string("field")],
-    run: Run::Manual(|cx, args| attempt::run(cx, args, tag_values)),
+    run: Run::Manual(|cx, args| attempt::run_query(cx, args, (tag_values, |_| None))),
     ..READ
 };
 

@@ -32,7 +32,7 @@ static PROFILE: CommandSpec = CommandSpec {
         OTHERS,
     ],
     tips: &["nondeterministic_output"],
-    run: Run::Manual(|cx, args| attempt::run(cx, args, profile)),
+    run: Run::Manual(|cx, args| attempt::run_query(cx, args, (profile, timeout_ms))),
     ..READ
 };
 
@@ -40,32 +40,41 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&PROFILE];
 
 type ParseFn = fn(&mut Attempt<'_>, &Index, &Args<'_>) -> Result<Query, CommandError>;
 
-const KINDS: [(&str, &str, Handler, ParseFn); 3] = [
-    ("SEARCH", "ft.search", query::search, query::parse_query),
-    ("AGGREGATE", "ft.aggregate", aggregate::aggregate, aggregate::parse_query),
-    ("HYBRID", "ft.hybrid", hybrid::hybrid, hybrid::parse_query),
+type Kind = (&'static str, &'static str, (Handler, attempt::TimeoutFn), ParseFn);
+
+const KINDS: [Kind; 3] = [
+    ("SEARCH", "ft.search", (query::search, query::timeout_ms), query::parse_query),
+    ("AGGREGATE", "ft.aggregate", (aggregate::aggregate, aggregate::timeout_ms), aggregate::parse_query),
+    ("HYBRID", "ft.hybrid", (hybrid::hybrid, hybrid::timeout_ms), hybrid::parse_query),
 ];
+
+/// Returns the kind of the profiled query, its command, and whether `LIMITED` is given.
+fn split(args: &Args<'_>) -> Result<(Kind, OwnedArgs, bool), CommandError> {
+    let words: Vec<&[u8]> = args.from(2).iter().collect();
+    let mut words = Words(&words);
+    let kind = KINDS.into_iter().find(|kind| words.eat(kind.0));
+    let kind = kind.ok_or_else(|| error("No `SEARCH` or `AGGREGATE` provided"))?;
+    let is_limited = words.eat("LIMITED");
+    if !words.eat("QUERY") || words.is_empty() {
+        return Err(error("The QUERY keyword is expected"));
+    }
+    let command = [kind.1.as_bytes(), args.at(1)].into_iter().chain(words.0.iter().copied());
+    Ok((kind, OwnedArgs::from_slices(command), is_limited))
+}
+
+fn timeout_ms(args: &Args<'_>) -> Option<u64> {
+    let ((_, _, (_, timeout_ms), _), command, _) = split(args).ok()?;
+    timeout_ms(&command.view())
+}
 
 pub(super) fn profile(
     attempt: &mut Attempt<'_>,
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let words: Vec<&[u8]> = args.from(2).iter().collect();
-    let mut words = Words(&words);
-    let (kind, is_limited) =
-        (KINDS.into_iter().find(|kind| words.eat(kind.0)), words.eat("LIMITED"));
-    let Some((_, name, handler, parse)) = kind.filter(|_| words.eat("QUERY") && !words.is_empty())
-    else {
-        attempt.open(args)?;
-        return Err(error(match kind {
-            Some(_) => "The QUERY keyword is expected",
-            None => "No `SEARCH` or `AGGREGATE` provided",
-        }));
-    };
-    let command = [name.as_bytes(), args.at(1)].into_iter().chain(words.0.iter().copied());
-    let (command, started, mut results) =
-        (OwnedArgs::from_slices(command), Instant::now(), Vec::new());
+    let ((_, _, (handler, _), parse), command, is_limited) =
+        split(args).or_else(|error| attempt.open(args).and(Err(error)))?;
+    let (started, mut results) = (Instant::now(), Vec::new());
     attempt.is_profiled = true;
     if !matches!(attempt.role, Role::Shard(_)) {
         handler(attempt, &command.view(), &mut Reply::new(&mut results, reply.version()))?;

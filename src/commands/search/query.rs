@@ -41,7 +41,7 @@ static SEARCH: CommandSpec = CommandSpec {
         DIALECT,
         OTHERS,
     ],
-    run: Run::Manual(|cx, args| attempt::run(cx, args, search)),
+    run: Run::Manual(|cx, args| attempt::run_query(cx, args, (search, timeout_ms))),
     ..READ
 };
 
@@ -150,6 +150,10 @@ pub(super) fn search(
     options.common.count_use(&index);
     options.write_page(reply, &page);
     Ok(())
+}
+
+pub(super) fn timeout_ms(args: &Args<'_>) -> Option<u64> {
+    Options::parse(Words(&Vec::from_iter(args.from(3).iter()))).ok()?.common.timeout_ms
 }
 
 fn explain(attempt: &mut Attempt<'_>, args: &Args<'_>) -> Result<Vec<String>, CommandError> {

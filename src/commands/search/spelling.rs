@@ -37,7 +37,7 @@ static SPELLCHECK: CommandSpec = CommandSpec {
         .optional(),
         DIALECT,
     ],
-    run: Run::Manual(|cx, args| attempt::run(cx, args, spell_check)),
+    run: Run::Manual(|cx, args| attempt::run_query(cx, args, (spell_check, |_| None))),
     ..READ
 };
 

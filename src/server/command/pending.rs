@@ -4,6 +4,7 @@
 //! Such a command starts the work and stops with [`WaitReason::Completion`].
 //! When the work is done, the command is executed again and picks up the result.
 
+use std::time::{Duration, Instant};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -16,12 +17,18 @@ use crate::session::Message;
 
 /// The receiving end of a one-shot result that a client waits for.
 #[derive(Debug)]
-pub struct PendingReply(Arc<Shared>);
+pub struct PendingReply {
+    shared: Arc<Shared>,
+    created_at: Instant,
+    /// See [`PendingReply::expire_if_queued`].
+    timeout: Option<Duration>,
+}
 
 #[derive(Debug, Default)]
 struct Shared {
     outcome: OnceLock<Outcome>,
     is_abandoned: AtomicBool,
+    has_started: AtomicBool,
 }
 
 /// The outcome of work that ran on another thread.
@@ -42,6 +49,11 @@ pub struct Completion {
 }
 
 impl Completion {
+    /// Takes the work out of its queue. Returns `false` if it has expired there, and must not run.
+    pub fn start(&self) -> bool {
+        !self.shared.has_started.swap(true, Ordering::Relaxed)
+    }
+
     /// Returns `true` if the client has gone, so that nothing would read the result.
     pub fn is_abandoned(&self) -> bool {
         Arc::strong_count(&self.shared) == 1 || self.shared.is_abandoned.load(Ordering::Relaxed)
@@ -64,17 +76,26 @@ impl PendingReply {
     /// Creates a pending reply for a client of `worker`, and the handle that completes it.
     pub fn new(worker: usize) -> (PendingReply, Completion) {
         let shared = Arc::<Shared>::default();
-        (PendingReply(shared.clone()), Completion { shared, worker })
+        let pending = Self { shared: shared.clone(), created_at: Instant::now(), timeout: None };
+        (pending, Completion { shared, worker })
     }
 
     /// Allows the work to end early with an error, because the client has probably gone.
     pub fn abandon(&self) {
-        self.0.is_abandoned.store(true, Ordering::Relaxed);
+        self.shared.is_abandoned.store(true, Ordering::Relaxed);
+    }
+
+    /// Cancels work that has waited too long for [`Completion::start`], and then returns `true`.
+    /// Calls `timeout` at most once for each reply.
+    pub fn expire_if_queued(&mut self, timeout: impl FnOnce() -> Duration) -> bool {
+        !self.shared.has_started.load(Ordering::Relaxed)
+            && self.created_at.elapsed() >= *self.timeout.get_or_insert_with(timeout)
+            && !self.shared.has_started.swap(true, Ordering::Relaxed)
     }
 
     /// Returns the outcome, or `None` if the work is still running.
     pub fn outcome(&self) -> Option<&Outcome> {
-        self.0.outcome.get()
+        self.shared.outcome.get()
     }
 
     /// Starts the work with `start` on the first call, and returns its result on a later call.

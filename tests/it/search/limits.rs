@@ -27,10 +27,25 @@ fn long_query_blocks_no_writer_and_ends_with_its_client_or_timeout() {
     wait_until("the queries of closed connections end", || {
         info(client, "clients", "connected_clients") == "1"
     });
-    // This needs a thread of the pool.
+    // A long request needs a thread of the pool.
+    let reply = query(client, &format!("{}@g:{{x}}", " ".repeat(40_000)), &["NOCONTENT"]);
+    assert_eq!(reply.to_string(), query(client, "@g:{x}", &["NOCONTENT"]).to_string());
     let reply = query(client, &slow_query(), &["TIMEOUT", "1"]);
     assert_eq!(reply.to_string(), "-Timeout limit was reached");
     assert_eq!(index_info(client, "queries_timed_out"), ":1");
+}
+
+#[test]
+fn query_times_out_while_it_waits_for_a_thread() {
+    let server = start(&[]);
+    let (client, text) = (&mut server.client(), &slow_query());
+    run(client, &[CREATE]);
+    fill(client, 5000);
+    let _slow = [(); 7].map(|()| park_with_id(&server, &["FT.SEARCH", "i", text, "TIMEOUT", "0"]));
+    for head in ["FT.SEARCH i", "FT.AGGREGATE i", "FT.PROFILE i SEARCH QUERY"] {
+        let line = format!("{head} {} TIMEOUT 1", "x".repeat(40_000));
+        assert_eq!(call(client, &line), "-Timeout limit was reached", "{head}");
+    }
 }
 
 #[test]
