@@ -44,19 +44,37 @@ static HINCRBYFLOAT: CommandSpec = CommandSpec {
 
 fn hincrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, name, increment) = (cx.ks.key(args.at(1)), args.at(2), int_arg(args, 3)?);
-    let expiry_cutoff_ms = cx.ks.expiry_cutoff_ms();
-    let old = match cx.ks.write::<Hash>(&key)?.and_then(|hash| hash.get(name, expiry_cutoff_ms)) {
-        None => 0,
-        Some(Value::Int(old)) => old,
-        Some(Value::Str(text)) => {
-            parse_i64(text).ok_or(CommandError::err("hash value is not an integer"))?
-        }
-    };
-    let overflow = CommandError::err("increment or decrement would overflow");
-    let new = old.checked_add(increment).ok_or(overflow)?;
+    let (limits, cutoff_ms, now_ms) = (super::limits(cx), cx.ks.expiry_cutoff_ms(), cx.ks.now_ms);
     let mut digits = itoa::Buffer::new();
-    store_sum(cx, &key, name, digits.format(new).as_bytes(), "hincrby")?;
-    cx.reply.int(new);
+    // One lookup also stores the sum, unless the hash is new or has field TTLs.
+    let found = cx.ks.modify_entry(&key, |entry| -> Result<_, CommandError> {
+        if let Some(sum) = entry.increment_compact_field((name, increment), &limits, now_ms) {
+            return Ok((sum, true));
+        }
+        let hash = entry.hash_mut()?;
+        let old = match hash.get(name, cutoff_ms) {
+            None => 0,
+            Some(Value::Int(old)) => old,
+            Some(Value::Str(text)) => {
+                parse_i64(text).ok_or(CommandError::err("hash value is not an integer"))?
+            }
+        };
+        let overflow = CommandError::err("increment or decrement would overflow");
+        let sum = old.checked_add(increment).ok_or(overflow)?;
+        let is_stored = hash.volatile_len() == 0;
+        if is_stored {
+            hash.set(name, digits.format(sum).as_bytes(), Ttl::Keep, &limits, cutoff_ms);
+        }
+        Ok((sum, is_stored))
+    });
+    let (sum, is_stored) = found.unwrap_or(Ok((increment, false)))?;
+    if is_stored {
+        let event = ("hincrby", super::subkeys_of(cx, [name]));
+        super::notify_changes(cx, &key, event, FieldChanges { count: 1, ..Default::default() });
+    } else {
+        store_sum(cx, &key, name, digits.format(sum).as_bytes(), "hincrby")?;
+    }
+    cx.reply.int(sum);
     Ok(())
 }
 

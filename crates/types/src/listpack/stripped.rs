@@ -1,7 +1,7 @@
 //! *Stripped* entries: listpack entries without a header, backlens or a terminator. They can only
 //! be read forwards, and are the form in which an idle collection is stored.
 
-use super::encoding::{backlen_size, decode, encode_backlen, entry_len};
+use super::encoding::{Encoded, backlen_size, decode, encode_backlen, entry_len};
 use super::{Builder, END, HEADER, Listpack, Value};
 
 /// Selects entries by their position, counted from 0.
@@ -17,6 +17,20 @@ pub enum Positions {
 /// An iterator over the result of [`Listpack::strip`]. Panics on other input.
 #[derive(Debug, Clone)]
 pub struct Stripped<'a>(pub &'a [u8]);
+
+impl Stripped<'_> {
+    /// Returns these entries, followed by `value` and the entries of `rest`.
+    pub fn join(&self, value: &[u8], rest: &Stripped<'_>) -> Vec<u8> {
+        let (entry, at) = (Encoded::new(value), self.0.len());
+        let mut out = Vec::with_capacity(at + entry.size() + rest.0.len());
+        out.extend_from_slice(self.0);
+        out.resize(at + entry.size(), 0);
+        entry.write(&mut out[at..]);
+        out.truncate(at + first_len(&out[at..]));
+        out.extend_from_slice(rest.0);
+        out
+    }
+}
 
 impl<'a> Iterator for Stripped<'a> {
     type Item = Value<'a>;

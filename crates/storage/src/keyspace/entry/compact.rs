@@ -397,7 +397,7 @@ impl Entry {
     }
 
     /// Returns a compact entry with the same key and expiry time.
-    fn compact_copy(&self, parts: Parts<'_>) -> Self {
+    pub(super) fn compact_copy(&self, parts: Parts<'_>) -> Self {
         let mut entry =
             Self::embedded(self.key_bytes(), parts.len(), COMPACT, self.expires_at_ms());
         let mut rest = entry.embedded_value_mut();

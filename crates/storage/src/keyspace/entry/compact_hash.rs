@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use tsubame_types::hash::{FieldTable, Hash};
+use tsubame_types::hash::{FieldTable, Hash, HashLimits};
 use tsubame_types::listpack::{Builder, Listpack, Needle, Positions, Stripped, Value};
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::prefetch_line;
@@ -21,10 +21,9 @@ use super::compact::{
     COLLECTION_BYTES_MAX, Encoding, HAS_EXPIRY_OFFSETS, IS_COMPRESSIBLE, IS_TABLE, OBJECT_BYTES,
     Parts, Shared,
 };
-use super::{Entry, Occasion};
+use super::{Entry, HAS_TRAILER, Occasion};
 use crate::keyspace::compact::Template;
-use crate::keyspace::obj::Obj;
-use crate::keyspace::obj::ObjType;
+use crate::keyspace::obj::{Obj, ObjType, Typed, WrongType};
 
 /// A larger hash would take long to expand.
 const LISTPACK_BYTES_MAX: usize = 4096;
@@ -63,6 +62,61 @@ impl Entry {
     pub fn as_compact_hash(&self) -> Option<HashRef<'_>> {
         (self.is_compact() && self.kind() == ObjType::Hash)
             .then(|| HashRef::Compact(CompactHash::new(self.parts())))
+    }
+
+    /// Returns the hash for writing, after expanding it if necessary.
+    pub fn hash_mut(&mut self) -> Result<&mut Hash, WrongType> {
+        if !self.is_object() {
+            self.expand_if(|obj| Hash::of(obj).is_some())?;
+        }
+        self.obj_mut().and_then(Hash::of_mut).ok_or(WrongType)
+    }
+
+    /// Adds to a field of an idle hash with a template, which stays compact. Returns the sum, or
+    /// `None` without a change if the hash must be expanded instead, which includes all errors.
+    pub fn increment_compact_field(
+        &mut self,
+        (name, increment): (&[u8], i64),
+        limits: &HashLimits,
+        now_ms: u64,
+    ) -> Option<i64> {
+        if !self.is_compact() || self.flags() & HAS_TRAILER != 0 || self.record_compact_read(now_ms)
+        {
+            return None;
+        }
+        let parts = Some(self.parts()).filter(|it| it.encoding == Encoding::HashValues)?;
+        let hash = CompactHash::new(parts);
+        hash.prefetch();
+        let (names, needle, mut skipped) = (hash.names()?, Needle::new(name), 0);
+        let exists = names.clone().any(|it| {
+            skipped += 1;
+            needle.matches(it)
+        });
+        let (mut before, mut after, mut sum) = (parts.payload, Stripped(&[]), increment);
+        let mut template = None;
+        if exists {
+            after = Stripped(parts.payload);
+            after.by_ref().take(skipped - 1).for_each(drop);
+            before = &before[..before.len() - after.0.len()];
+            let Value::Int(old) = after.next()? else { return None };
+            sum = old.checked_add(increment)?;
+        } else if skipped < limits.listpack_entries
+            && names.0.len() + name.len() + parts.payload.len() < LISTPACK_BYTES_MAX
+        {
+            template = Some(Template::find(&names.join(name, &after), self.key_bytes())?);
+        } else {
+            return None;
+        }
+        let mut digits = itoa::Buffer::new();
+        let digits = digits.format(sum).as_bytes();
+        if name.len().max(digits.len()) > limits.listpack_value {
+            return None;
+        }
+        let payload = &Stripped(before).join(digits, &after);
+        let template = template.as_ref().map(Shared::new).or(parts.template);
+        self.replace_encoding(self.compact_copy(Parts { template, payload, ..parts }));
+        self.record_compact_read(now_ms);
+        Some(sum)
     }
 }
 
