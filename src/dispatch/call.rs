@@ -29,6 +29,8 @@ pub(super) struct Call<'a> {
     pub out: &'a mut Vec<u8>,
     pub origin: Origin,
     pub cost: Cost,
+    /// In an `EXEC`, the index of its first key among the current keys, if that is known.
+    pub first_key: Option<u32>,
 }
 
 /// Where a call comes from.
@@ -84,7 +86,7 @@ impl<'a> Call<'a> {
         out: &'a mut Vec<u8>,
         origin: Origin,
     ) -> Self {
-        Self { executor, client, command, args, out, origin, cost: Cost::Unknown }
+        Self { executor, client, command, args, out, origin, cost: Cost::Unknown, first_key: None }
     }
 
     #[inline]
@@ -291,6 +293,8 @@ impl<'a> Call<'a> {
             ks.frozen_time_us = origin.is_nested().then_some(&mut time.transaction_time_us);
             if origin == Origin::Script {
                 ks.set_key_hints(nested_key_hint.as_slice());
+            } else if let Some(first) = self.first_key {
+                ks.set_key_hints(keys.get(first as usize..).unwrap_or_default());
             } else if origin.is_top_level() {
                 ks.set_key_hints(keys);
                 ks.request = request_buffer.as_ref();

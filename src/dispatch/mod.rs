@@ -62,3 +62,4 @@ pub use transaction::fiber::{
 };
 pub use transaction::long_task::LongTask;
 pub use transaction::offload::{Pool, spawn_on_pool};
+pub use transaction::pipelined::{can_run_pipelined, is_pipelinable, run_pipelined};

@@ -60,6 +60,7 @@ static MULTI: CommandSpec = CommandSpec {
         .union(Flags::ALLOW_BUSY),
     acl: Acl::TRANSACTION,
     runs_in_multi: true,
+    starts_transaction: true,
     run: Run::Local(multi),
     ..CommandSpec::DEFAULT
 };

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use tsubame_acl::DenialContext;
-use tsubame_base::protocol::Reply;
-use tsubame_storage::keyspace::{Key, KeyHint, KeyId};
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_storage::keyspace::{Key, KeyHint, KeyId, prefetch_keys};
 
 use super::Writes;
 use super::offload;
@@ -18,6 +18,13 @@ use crate::dispatch::{admission, push_delivery};
 use crate::server::command::{Command, CommandError, CommandResult, Flags, Group, Run, Stop};
 use crate::server::{Client, QueuedCommand};
 use crate::session::ClientFlags;
+
+/// The keys of a transaction are prefetched if it has at least this many, up to the maximum.
+const PREFETCH_KEYS_MIN: usize = 5;
+const PREFETCH_KEYS_MAX: usize = 256;
+
+/// A command of a transaction, its arguments and its [`Call::first_key`].
+pub(super) type NestedCommand<'a> = (&'static Command, Args<'a>, Option<u32>);
 
 /// How an `EXEC` is isolated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,53 +138,72 @@ fn uses_server_state(client: &Client, command: &Command) -> bool {
 /// it restores the client's state and the reply buffer.
 fn run_queue(call: &mut Call<'_>) -> Result<(), Stop> {
     let will_write = key_locks::may_write(call);
-    call.executor.transaction.record_writes(will_write, Writes::Expected);
-    // A transaction with a write command has already passed the checks for writes.
-    call.executor.transaction.attempt.write_admission = will_write.then_some(Ok(()));
     let Some(multi) = call.client.multi.take() else { return Ok(()) };
     let (start, Client { db, resp, commands, .. }) = (call.out.len(), &*call.client);
     let (db, resp, commands) = (*db, *resp, *commands);
-    if is_watched_key_modified(call.executor, call.client) {
-        Reply::new(call.out, resp).null_array();
-    } else {
-        call.client.set_flag(ClientFlags::MULTI, false);
-        Reply::new(call.out, resp).array(multi.queue.len());
-        if let Err(stop) = run_commands(call, &multi.queue) {
-            call.out.truncate(start);
-            call.client.select(db);
-            call.client.set_resp(resp);
-            call.client.set_flag(ClientFlags::MULTI, true);
-            (call.client.commands, call.client.multi) = (commands, Some(multi));
-            return Err(stop);
-        }
+    call.client.set_flag(ClientFlags::MULTI, false);
+    let queue = multi.queue.iter().map(|it| (it.command, it.args.view(), None));
+    if let Err(stop) = run_unless_modified(call, queue, will_write) {
+        call.out.truncate(start);
+        call.client.select(db);
+        call.client.set_resp(resp);
+        call.client.set_flag(ClientFlags::MULTI, true);
+        (call.client.commands, call.client.multi) = (commands, Some(multi));
+        return Err(stop);
     }
-    let Call { executor, client, .. } = call;
-    executor.unlock_keys(client);
-    let flag = client.watch_flag.take();
-    for (key, flag) in client.take_watched().iter().zip(flag.iter().cycle()) {
-        executor.shard_mut(Key::new(&key.key).slot).watchers.remove(key.db, &key.key, flag);
-    }
-    client.info.watched.store(0, Ordering::Relaxed);
-    client.end_multi();
+    call.client.end_multi();
     Ok(())
 }
 
-fn run_commands(exec: &mut Call<'_>, queue: &[QueuedCommand]) -> Result<(), Stop> {
+/// Runs the commands of an `EXEC` unless a watched key has changed, and ends the watches. The current
+/// keys, which include the watched ones, must be latched.
+pub(super) fn run_unless_modified<'a>(
+    call: &mut Call<'_>,
+    commands: impl ExactSizeIterator<Item = NestedCommand<'a>> + Clone,
+    will_write: bool,
+) -> Result<(), Stop> {
+    call.executor.transaction.record_writes(will_write, Writes::Expected);
+    // A transaction with a write command has already passed the checks for writes.
+    call.executor.transaction.attempt.write_admission = will_write.then_some(Ok(()));
+    if call.executor.keys.len() >= PREFETCH_KEYS_MIN {
+        let keys = call.executor.keys.iter().take(PREFETCH_KEYS_MAX);
+        prefetch_keys(keys.map(|it| (call.executor.shard(it.slot).db(call.client.db), it.id())), 0);
+    }
+    if is_watched_key_modified(call.executor, call.client) {
+        Reply::new(call.out, call.client.resp).null_array();
+    } else {
+        Reply::new(call.out, call.client.resp).array(commands.len());
+        run_commands(call, commands)?;
+    }
+    let Call { executor, client, .. } = call;
+    executor.unlock_keys(client);
+    let Some(flag) = &client.watch_flag.take() else { return Ok(()) };
+    for key in client.take_watched() {
+        executor.shard_mut(Key::new(&key.key).slot).watchers.remove(key.db, &key.key, flag);
+    }
+    client.info.watched.store(0, Ordering::Relaxed);
+    Ok(())
+}
+
+fn run_commands<'a>(exec: &mut Call<'_>, commands: impl Iterator<Item = NestedCommand<'a>> + Clone) -> Result<(), Stop> {
     // Look up all scripts now, because other clients can evict them from the cache. Under the
     // barrier they cannot, but the transaction itself can load and flush scripts.
     let may_share_keyspace = !exec.executor.effects.locks.covers_keyspace;
-    let find_script = |queued: &QueuedCommand| match queued.command.spec.run {
+    let find_script = |(command, args, _): NestedCommand<'_>| match command.spec.run {
         Run::Script { find, .. } if may_share_keyspace => {
-            Some(find(&exec.server().scripting, &queued.args.view()))
+            Some(find(&exec.server().scripting, &args))
         }
         _ => None,
     };
-    let mut callees = queue.iter().filter_map(find_script).collect::<Vec<_>>().into_iter();
+    let mut callees = commands.clone().filter_map(find_script).collect::<Vec<_>>().into_iter();
     let mut has_failed = false;
-    for QueuedCommand { command, args, .. } in queue {
-        let (args, origin) = (&args.view(), Origin::Transaction);
+    for (command, args, first_key) in commands {
+        let (args, origin) = (&args, Origin::Transaction);
         let call = &mut Call::new(exec.executor, exec.client, command, args, exec.out, origin);
-        let callee = matches!(command.spec.run, Run::Script { .. }).then(|| callees.next());
+        call.first_key = first_key;
+        if matches!(command.spec.run, Run::Script { .. }) {
+            call.executor.transaction.attempt.callee = callees.next();
+        }
         // Check again: the user may have lost permissions since the command was queued.
         if let Err(denied) = access::check(call, DenialContext::Multi) {
             let error = CommandError::NoPerm(denied.denial.exec_message());
@@ -197,7 +223,6 @@ fn run_commands(exec: &mut Call<'_>, queue: &[QueuedCommand]) -> Result<(), Stop
         if call.executor.transaction.is_long() && command.spec.run.locks_keys() {
             call.acquire_keys()?;
         }
-        call.executor.transaction.attempt.callee = callee.flatten();
         let is_admin = command.flags.intersects(Flags::ADMIN);
         let settings = is_admin.then(|| admission::write_settings(call.server()));
         offload::call_nested(call)?;

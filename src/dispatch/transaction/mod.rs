@@ -13,6 +13,7 @@ pub(super) mod fiber;
 mod job_queue;
 pub(super) mod long_task;
 pub(super) mod offload;
+pub(super) mod pipelined;
 pub(super) mod script;
 mod thread_pool;
 

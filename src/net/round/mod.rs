@@ -4,7 +4,7 @@
 //! After parsing ([`requests`]), a request takes one of three paths:
 //!
 //! - Single-key commands run in prefetched groups ([`window`]). So do [`publishes`].
-//! - Scripts, `EXEC` and expensive commands are returned to the event loop ([`transaction`]).
+//! - Scripts, transactions and expensive commands are returned to the event loop ([`transaction`]).
 //! - All other commands take the general dispatch path.
 //!
 //! The [`replies`] of a connection are sent with one system call.
@@ -22,7 +22,7 @@ use self::transaction::ScriptBuffers;
 pub(super) use self::transaction::TransactionRequest;
 use crate::dispatch::{Executor, FastCommand, process};
 use crate::net::conns::ConnTable;
-use crate::server::command::{Command, Flags, WaitReason};
+use crate::server::command::{Command, Flags, Run, WaitReason};
 use crate::session::ClientFlags;
 
 /// Number of pointer levels prefetched from an entry towards the bytes of its value. Each level is
@@ -61,12 +61,25 @@ struct Request {
     is_large: bool,
     /// It must wait for a publish fence. It then has no command and no slot.
     is_fenced: bool,
+    /// It is a `MULTI` whose transaction could not take the fast path.
+    is_declined: bool,
 }
 
 impl Request {
     /// Returns `true` for a script or an `EXEC`, which may take a long time.
     fn is_transaction(self) -> bool {
         self.command.is_some_and(|command| command.spec.run.is_transaction())
+    }
+
+    /// Returns `true` for a well-formed `MULTI`.
+    #[inline]
+    fn is_multi(self) -> bool {
+        self.spans == 1 && self.command.is_some_and(|it| it.spec.starts_transaction)
+    }
+
+    /// Returns `true` for a well-formed `EXEC`.
+    fn is_exec(self) -> bool {
+        self.spans == 1 && self.command.is_some_and(|it| matches!(it.spec.run, Run::Exec))
     }
 }
 
@@ -167,6 +180,11 @@ impl Round {
             if request.is_transaction() && self.is_runnable(conns, request) {
                 executor.evict_if_needed();
                 return Some(self.take_transaction(executor, conns, outcomes));
+            }
+            if request.is_multi()
+                && let Some(transactions) = self.take_pipelined(executor, conns, outcomes)
+            {
+                return Some(transactions);
             }
             count = self.open_window(executor, conns, self.next_request, count > 0);
             if count > 0 {

@@ -120,6 +120,7 @@ impl Round {
                             slot: key.map(|at| key_slot(args.at(at))),
                             is_large: pos - at >= LONG_BYTES,
                             is_fenced: false,
+is_declined: false,
                         });
                     }
                 }

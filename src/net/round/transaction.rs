@@ -4,6 +4,7 @@
 //! other clients. The request leaves the round with everything that it needs.
 
 use smallvec::SmallVec;
+use tsubame_types::table::hash_bytes;
 use tsubame_base::protocol::{Args, SharedPart, Span, parse_i64};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_storage::keyspace::{Key, KeyId, prefetch_keys};
@@ -11,13 +12,19 @@ use tsubame_storage::keyspace::{Key, KeyId, prefetch_keys};
 use super::{
     ConnOutcome, OUT_BYTES_SOFT_MAX, REPLY_DELAY_US_MAX, Request, Round, VALUE_PREFETCH_DEPTH,
 };
-use crate::dispatch::{Executor, process};
+use crate::dispatch::{Executor, can_run_pipelined, is_pipelinable, process, run_pipelined};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
 use crate::server::command::WaitReason;
 
 /// Maximum number of scripts whose keys are prefetched together.
 const PREFETCH_SCRIPTS_MAX: usize = 16;
+
+/// Pipelined transactions are added to a fiber until it has this many requests.
+const PIPELINED_REQUESTS_MAX: usize = 64;
+
+/// Keys, each with its database.
+type PrefetchKeys = SmallVec<[(u16, KeyId); 2 * PREFETCH_SCRIPTS_MAX]>;
 
 /// Maximum number of keys prefetched per script.
 const PREFETCH_SCRIPT_KEYS_MAX: i64 = 4;
@@ -31,6 +38,8 @@ pub(in crate::net) struct TransactionRequest {
     buffers: Box<ScriptBuffers>,
     /// The index of the request that has run last.
     last: usize,
+    /// That request has not run after all, because its transaction must be queued.
+    is_declined: bool,
     /// The replies, if they are too large to be copied.
     large_reply: Option<SharedBytes>,
     pub(in crate::net) started_at: u64,
@@ -48,19 +57,31 @@ pub(super) struct ScriptBuffers {
 }
 
 impl TransactionRequest {
-    /// Runs the requests through the general dispatch path, until one has to wait or has taken
-    /// long. Returns the result of the last one.
+    /// Runs the requests until one has to wait or has taken long.
+    /// Returns the result of the last one.
     pub(in crate::net) fn run(&mut self, executor: &mut Executor) -> Result<(), WaitReason> {
         let ScriptBuffers { bytes, spans, requests, replies } = &mut *self.buffers;
         executor.take_reply_hold_offset();
+        let args_of = |request: &Request| {
+            let first = (request.first_span - requests[0].first_span) as usize;
+            Args::new(bytes, &spans[first..][..request.spans as usize])
+        };
         let result = loop {
-            let Request { first_span, spans: count, command, .. } = requests[self.last];
-            let args = &Args::new(
-                bytes,
-                &spans[(first_span - requests[0].first_span) as usize..][..count as usize],
-            );
-            let result = process(executor, &mut self.conn.client, command, args, replies);
+            let (rest, client) = (&requests[self.last..], &mut self.conn.client);
+            let result = if rest[0].is_multi()
+                && let Some(end) = rest.iter().position(|it| it.is_exec())
+            {
+                let requests = (rest[..=end].iter())
+                    .map(|it| (it.command.expect("it is pipelinable"), args_of(it), it.slot));
+                run_pipelined(executor, client, requests, replies).map(|has_run| match has_run {
+                    true => self.last += end,
+                    false => self.is_declined = true,
+                })
+            } else {
+                process(executor, client, rest[0].command, &args_of(&rest[0]), replies)
+            };
             if result.is_err()
+                || self.is_declined
                 || self.last + 1 == requests.len()
                 || replies.len() > OUT_BYTES_SOFT_MAX
                 || self.conn.is_closing()
@@ -88,10 +109,73 @@ impl Round {
         conns: &mut ConnTable,
         outcomes: &mut Vec<ConnOutcome>,
     ) -> TransactionRequest {
-        let started_at = executor.ticks();
         if self.next_request >= self.prefetched_until {
             self.prefetch_script_keys(executor, conns);
         }
+        self.take_requests(executor, conns, self.prefetched_until, outcomes)
+    }
+
+    /// Like [`Round::take_transaction`], for the pipelined transactions that start at the next
+    /// request. Returns `None` if that has to take the general path.
+    #[inline(never)]
+    pub(super) fn take_pipelined(
+        &mut self,
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        outcomes: &mut Vec<ConnOutcome>,
+    ) -> Option<TransactionRequest> {
+        let (start, first) = (self.next_request, self.requests[self.next_request]);
+        let client = &conns[self.pipelines[first.pipeline as usize].token].client;
+        if first.is_declined
+            || !self.is_runnable(conns, first)
+            || !can_run_pipelined(executor, client)
+        {
+            return None;
+        }
+        let first_end = self.pipelined_end(first.pipeline, start)?;
+        let mut end = first_end;
+        while end - start < PIPELINED_REQUESTS_MAX
+            && let Some(next) = self.pipelined_end(first.pipeline, end)
+        {
+            end = next;
+        }
+        executor.evict_if_needed();
+        if end > first_end {
+            let mut keys = PrefetchKeys::new();
+            for &request in self.requests[start..end].iter().take(PIPELINED_REQUESTS_MAX) {
+                let at = request.command.and_then(|it| it.single_key(request.spans as usize));
+                if let Some((at, slot)) = at.zip(request.slot)
+                    && keys.len() < keys.inline_size()
+                    && keys.iter().rev().all(|(_, key)| key.slot != slot)
+                {
+                    keys.push((client.db, KeyId { hash: hash_bytes(self.args(request).at(at)), slot }));
+                }
+            }
+            prefetch(executor, keys);
+        }
+        Some(self.take_requests(executor, conns, end, outcomes))
+    }
+
+    /// Returns the index after the pipelined transaction that starts at index `at`, if one does.
+    fn pipelined_end(&self, pipeline: u32, at: usize) -> Option<usize> {
+        let (_, rest) = self.requests[at..].split_first().filter(|it| it.0.is_multi())?;
+        let count = rest.iter().position(|request| {
+            request.pipeline != pipeline
+                || !request.command.is_some_and(|it| is_pipelinable(it, request.spans as usize))
+        })?;
+        (rest[count].pipeline == pipeline && rest[count].is_exec()).then_some(at + count + 2)
+    }
+
+    /// Takes the next requests of one pipeline, up to the index `end`.
+    #[inline(always)]
+    fn take_requests(
+        &mut self,
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        end: usize,
+        outcomes: &mut Vec<ConnOutcome>,
+    ) -> TransactionRequest {
+        let started_at = executor.ticks();
         let first = self.requests[self.next_request];
         let index = first.pipeline as usize;
         if self.first_unsent < index {
@@ -102,7 +186,7 @@ impl Round {
         }
         let mut buffers = self.script_buffers.take().unwrap_or_default();
         let ScriptBuffers { bytes, spans, requests, .. } = &mut *buffers;
-        let group = self.requests.iter().take(self.prefetched_until).skip(self.next_request);
+        let group = self.requests.iter().take(end).skip(self.next_request);
         requests.extend(group.take_while(|request| request.pipeline == first.pipeline));
         let (last, end) = (
             requests[requests.len() - 1],
@@ -132,6 +216,7 @@ impl Round {
             conn,
             buffers,
             last: 0,
+            is_declined: false,
             large_reply: None,
             started_at,
             hold_offset: 0,
@@ -148,24 +233,16 @@ impl Round {
         if count < 2 || !executor.is_in_batch() {
             return;
         }
-        let mut keys = SmallVec::<[(u16, KeyId); 2 * PREFETCH_SCRIPTS_MAX]>::new();
-        let shards = &executor.server.engine.store.shards;
+        let mut keys = PrefetchKeys::new();
         for &request in &self.requests[self.next_request..self.prefetched_until] {
             let (args, token) =
                 (self.args(request), self.pipelines[request.pipeline as usize].token);
             let count =
                 args.get(2).and_then(parse_i64).unwrap_or(0).clamp(0, PREFETCH_SCRIPT_KEYS_MAX);
-            for key in (3..args.len().min(3 + count as usize)).map(|at| Key::new(args.at(at))) {
-                if shards.try_lock(&mut executor.held, shards.of_slot(key.slot)) {
-                    keys.push((conns[token].client.db, key.id()));
-                }
-            }
+            let names = (3..args.len().min(3 + count as usize)).map(|at| args.at(at));
+            keys.extend(names.map(|name| (conns[token].client.db, Key::new(name).id())));
         }
-        prefetch_keys(
-            keys.iter().map(|&(db, key)| (executor.shard(key.slot).db(db), key)),
-            VALUE_PREFETCH_DEPTH,
-        );
-        executor.release();
+        prefetch(executor, keys);
     }
 
     /// Takes back a request that [`Round::run`] returned, with its reply and its connection.
@@ -200,6 +277,10 @@ impl Round {
         replies.clear();
         self.script_buffers = Some(buffers);
         self.next_request += transaction.last;
+        if transaction.is_declined {
+            self.requests[self.next_request].is_declined = true;
+            return;
+        }
         self.apply_result(executor, conns, self.next_request, result);
         self.next_request += 1;
     }
@@ -228,4 +309,14 @@ impl Round {
         self.requests.truncate(self.next_request + after);
         self.pipelines.truncate(own as usize + 1);
     }
+}
+
+/// Prefetches the keys whose shards are not busy.
+fn prefetch(executor: &mut Executor, mut keys: PrefetchKeys) {
+    let shards = &executor.server.engine.store.shards;
+    keys.iter().for_each(|(_, key)| shards.prefetch_latch(shards.of_slot(key.slot)));
+    keys.retain(|(_, key)| shards.try_lock(&mut executor.held, shards.of_slot(key.slot)));
+    let lookups = keys.iter().map(|&(db, key)| (executor.shard(key.slot).db(db), key));
+    prefetch_keys(lookups, VALUE_PREFETCH_DEPTH);
+    executor.release();
 }

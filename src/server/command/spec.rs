@@ -613,6 +613,8 @@ pub struct CommandSpec {
     pub subcommands: &'static [&'static CommandSpec],
     /// The command runs immediately between MULTI and EXEC instead of being queued.
     pub runs_in_multi: bool,
+    /// The command is `MULTI`.
+    pub starts_transaction: bool,
     /// The command is allowed for a RESP2 client in subscribed mode.
     pub allowed_when_subscribed: bool,
     /// The command replies with push messages, which CLIENT REPLY does not suppress.
@@ -666,6 +668,7 @@ impl CommandSpec {
         is_bulk: false,
         subcommands: &[],
         runs_in_multi: false,
+starts_transaction: false,
         allowed_when_subscribed: false,
         replies_with_push: false,
         ends_pushes: When::Never,

@@ -1,10 +1,14 @@
 //! The keys that clients `WATCH`.
 
+use std::hash::BuildHasherDefault;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tsubame_base::sys::Buffer;
+use tsubame_types::table::hash_bytes;
+
+use super::blocked::IdentityHasher;
 
 /// Set when a watched key changes, which makes the client's `EXEC` return null.
 pub type WatchFlag = Arc<AtomicBool>;
@@ -12,6 +16,8 @@ pub type WatchFlag = Arc<AtomicBool>;
 /// A client that watches a key.
 #[derive(Debug)]
 struct Watcher {
+    db: u16,
+    key: Box<[u8]>,
     flag: WatchFlag,
     /// The key had already expired when it was watched, so its deletion is not a change.
     was_expired: bool,
@@ -28,7 +34,18 @@ pub enum Presence {
 /// The watched keys of one shard.
 #[derive(Debug, Default)]
 pub struct Watchers {
-    keys: HashMap<(u16, Box<[u8]>), Vec<Watcher>>,
+    /// Indexed by key hash.
+    keys: HashMap<u64, Vec<Watcher>, BuildHasherDefault<IdentityHasher>>,
+}
+
+impl Watcher {
+    fn watches(&self, db: u16, key: &[u8]) -> bool {
+        self.db == db && *self.key == *key
+    }
+
+    fn is(&self, db: u16, key: &[u8], flag: &WatchFlag) -> bool {
+        Arc::ptr_eq(&self.flag, flag) && self.watches(db, key)
+    }
 }
 
 impl Watchers {
@@ -40,24 +57,24 @@ impl Watchers {
     /// Registers a watcher. `was_expired` means that the key has expired but has not been deleted
     /// yet. Returns `false` if the client already watches the key.
     pub fn add(&mut self, db: u16, key: &[u8], flag: WatchFlag, was_expired: bool) -> bool {
-        let watchers = self.keys.entry((db, key.into())).or_default();
-        let is_new = !watchers.iter().any(|other| Arc::ptr_eq(&other.flag, &flag));
+        let watchers = self.keys.entry(hash_bytes(key)).or_insert_with(|| Vec::with_capacity(1));
+        let is_new = !watchers.iter().any(|other| other.is(db, key, &flag));
         if is_new {
-            watchers.push(Watcher { flag, was_expired });
+            watchers.push(Watcher { db, key: key.into(), flag, was_expired });
         }
         is_new
     }
 
     /// Returns `true` if the key had already expired when this client watched it.
     pub fn was_expired(&self, db: u16, key: &[u8], flag: &WatchFlag) -> bool {
-        let watchers = self.keys.get(&(db, Box::from(key))).map_or(&[][..], Vec::as_slice);
-        watchers.iter().any(|watcher| watcher.was_expired && Arc::ptr_eq(&watcher.flag, flag))
+        let watchers = self.keys.get(&hash_bytes(key)).map_or(&[][..], Vec::as_slice);
+        watchers.iter().any(|watcher| watcher.was_expired && watcher.is(db, key, flag))
     }
 
     pub fn remove(&mut self, db: u16, key: &[u8], flag: &WatchFlag) {
-        let id = (db, key.into());
+        let id = hash_bytes(key);
         if let Some(watchers) = self.keys.get_mut(&id) {
-            watchers.retain(|other| !Arc::ptr_eq(&other.flag, flag));
+            watchers.retain(|other| !other.is(db, key, flag));
             watchers.shrink_if_sparse();
             if watchers.is_empty() {
                 self.keys.remove(&id);
@@ -69,8 +86,8 @@ impl Watchers {
     /// Reports a change to the watchers of a key. `exists` is the state of the key after the
     /// change.
     pub fn touch(&mut self, db: u16, key: &[u8], exists: bool) {
-        // Callers check `is_empty` first, so the key is rarely copied.
-        for watcher in self.keys.get_mut(&(db, Box::from(key))).into_iter().flatten() {
+        let watchers = self.keys.get_mut(&hash_bytes(key)).into_iter().flatten();
+        for watcher in watchers.filter(|it| it.watches(db, key)) {
             if watcher.was_expired && !exists {
                 watcher.was_expired = false;
             } else {
@@ -88,25 +105,16 @@ impl Watchers {
 
     /// Like [`Watchers::touch_all`], for all databases. `lookup` also receives the database.
     pub fn touch_all_dbs(&mut self, mut lookup: impl FnMut(u16, &[u8]) -> (bool, Presence)) {
-        for ((db, key), watchers) in &mut self.keys {
-            let (existed, now) = lookup(*db, key);
-            if !existed && now == Presence::Absent {
-                continue;
-            }
-            for watcher in watchers {
-                match (watcher.was_expired, now) {
-                    (true, Presence::Absent) => watcher.was_expired = false,
-                    (true, Presence::Expired) => {}
-                    (false, Presence::Expired) if !existed => watcher.was_expired = true,
-                    _ => mark_dirty(watcher),
-                }
+        for watcher in self.keys.values_mut().flatten() {
+            let (existed, now) = lookup(watcher.db, &watcher.key);
+            match (watcher.was_expired, now) {
+                (_, Presence::Absent) if !existed => {}
+                (true, Presence::Absent) => watcher.was_expired = false,
+                (true, Presence::Expired) => {}
+                (false, Presence::Expired) if !existed => watcher.was_expired = true,
+                _ => mark_dirty(watcher),
             }
         }
-    }
-
-    /// Returns the number of watched keys.
-    pub fn len(&self) -> usize {
-        self.keys.len()
     }
 }
 

@@ -1,0 +1,150 @@
+//! The fast path of a *pipelined transaction*, which has arrived completely, from `MULTI` to `EXEC`.
+//!
+//! Its commands are admitted together and never queued. [`exec`] runs them. Like a window, this path
+//! rejects nothing: it leaves all errors and special states to `process`.
+
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_consensus::Admission;
+use tsubame_storage::keyspace::{Key, KeyHint};
+use tsubame_types::table::hash_bytes;
+
+use super::exec;
+use crate::dispatch::admission::Restrictions;
+use crate::dispatch::call::{Call, Origin, record_call};
+use crate::dispatch::executor::Executor;
+use crate::dispatch::reporting::monitor;
+use crate::server::Client;
+use crate::server::command::{Command, Flags, Run, WaitReason};
+use crate::session::ClientFlags;
+
+/// A command, its arguments, and the slot of its key if it is a single-key command.
+type Request<'a> = (&'static Command, Args<'a>, Option<u16>);
+
+/// Returns `true` if a command with this many arguments can be part of a pipelined transaction.
+#[inline]
+pub fn is_pipelinable(command: &Command, argument_count: usize) -> bool {
+    let spec = command.spec;
+    matches!(spec.run, Run::OnShard(_))
+        && spec.arity.accepts(argument_count)
+        && !command.flags.intersects(Flags::NO_MULTI | Flags::PUBSUB | Flags::ADMIN)
+}
+
+/// Returns `false` if the state of the client or the server rules out a pipelined transaction.
+#[inline]
+pub fn can_run_pipelined(executor: &Executor, client: &Client) -> bool {
+    let store = executor.store();
+    executor.is_in_batch()
+        && client.can_use_fast_path()
+        && !client.flags.intersects(ClientFlags::TRACKING | ClientFlags::CAPA_REDIRECT)
+        && !client.info.has_pending_pushes()
+        && !client.is_killed()
+        && !store.is_tiered()
+        && !store.lock_table.has_owners()
+        && !store.lock_table.has_waiters()
+        && !executor.has_slot_stats()
+}
+
+/// Runs `MULTI`, [pipelinable](is_pipelinable) commands and `EXEC` on a fiber, and appends their
+/// replies to `out`. Has had no effect unless it returns `Ok(true)`. After `Ok(false)`, the requests
+/// must go through `process`.
+pub fn run_pipelined<'a>(
+    executor: &mut Executor,
+    client: &mut Client,
+    mut requests: impl DoubleEndedIterator<Item = Request<'a>> + ExactSizeIterator + Clone,
+    out: &mut Vec<u8>,
+) -> Result<bool, WaitReason> {
+    if executor.transaction.context.check_room().is_err()
+        || !is_permitted(executor, client, requests.clone())
+    {
+        return Ok(false);
+    }
+    let (Some(multi), Some(exec)) = (requests.next(), requests.next_back()) else {
+        return Ok(false);
+    };
+    let (start, offset_before) = (executor.ticks(), executor.log.write_offset);
+    executor.refresh_clock(start);
+    let flags = load_keys(executor, client, requests.clone());
+    executor.begin_key_section().map_err(|_| WaitReason::Latch)?;
+    if !can_run_pipelined(executor, client) || !is_admitted(executor, flags) {
+        executor.end_section();
+        return Ok(false);
+    }
+    let mut reply = Reply::new(out, client.resp);
+    reply.ok();
+    (0..requests.len()).for_each(|_| reply.raw(b"+QUEUED\r\n"));
+    record_call(executor, &client.info, multi.0, &multi.1, (0, "+OK\r\n".len()));
+    client.commands += 1;
+    client.set_last_command(Some(exec.0));
+
+    let (reply_start, mut next_key) = (out.len(), 0);
+    let commands = requests.map(move |(command, args, slot)| {
+        let first_key = next_key;
+        next_key += slot.map_or_else(|| command.keys(&args).map_or(0, |it| it.len() as u32), |_| 1);
+        (command, args, Some(first_key))
+    });
+    executor.transaction.forbid_restart();
+    let call = &mut Call::new(executor, client, exec.0, &exec.1, out, Origin::Client);
+    let result = exec::run_unless_modified(call, commands, flags.intersects(Flags::WRITE));
+    result.expect("a transaction that has all its keys and no cold values does not stop");
+    call.executor.end_section();
+    call.finish(Ok(()), start, reply_start).expect("the call has succeeded");
+    monitor::feed(call);
+    client.was_long = Some(executor.transaction.has_suspended());
+    if executor.log.write_offset != offset_before {
+        client.write_offset = executor.log.write_offset;
+    }
+    executor.transaction.reset();
+    executor.effects.locks.reset();
+    executor.flush_acl_log();
+    Ok(true)
+}
+
+fn is_permitted<'a>(
+    executor: &Executor,
+    client: &Client,
+    mut requests: impl Iterator<Item = Request<'a>>,
+) -> bool {
+    let Some(account) = client.user.as_ref().filter(|it| !it.is_deleted()) else { return false };
+    client.is_unrestricted() || {
+        let user = account.user().clone();
+        requests.all(|(command, args, _)| {
+            executor.server.check_permission(&user, client.db, command, &args, []).is_ok()
+        })
+    }
+}
+
+/// Makes the keys of the commands and then the watched keys the current keys. Returns the union of
+/// the commands' flags.
+fn load_keys<'a>(
+    Executor { keys, .. }: &mut Executor,
+    client: &Client,
+    commands: impl Iterator<Item = Request<'a>>,
+) -> Flags {
+    let mut flags = Flags::empty();
+    keys.clear();
+    for (command, args, slot) in commands {
+        flags |= command.flags;
+        if let Some((bytes, slot)) = command.single_key(args.len()).map(|at| args.at(at)).zip(slot) {
+            keys.push(KeyHint::new(&Key { bytes, hash: hash_bytes(bytes), slot }));
+        } else {
+            keys.extend(command.key_names(args).map(|key| KeyHint::new(&key)));
+        }
+    }
+    keys.extend(client.watched.iter().map(|it| KeyHint::new(&Key::new(&it.key))));
+    flags
+}
+
+/// Returns `true` if commands with these flags may certainly run on the current keys, which are
+/// latched.
+fn is_admitted(executor: &Executor, flags: Flags) -> bool {
+    let Executor { server, keys, .. } = executor;
+    Restrictions::of(executor).excluded_flags().is_some_and(|it| !flags.intersects(it))
+        && server.cluster.as_ref().is_none_or(|cluster| {
+            let is_served = |first: &KeyHint| {
+                keys.iter().all(|key| key.slot == first.slot) && cluster.map().is_stable(first.slot)
+            };
+            (!server.is_cluster || keys.first().is_some_and(is_served))
+                && server.data_admission() == Admission::Run
+                && (!flags.intersects(Flags::WRITE) || cluster.is_writable(executor.ticks()))
+        })
+}
