@@ -39,6 +39,7 @@ impl Executor {
                 self.keyspace(0).unload_marked_values();
             }
         }
+        self.store().totals.publish();
         self.release();
         if has_effects {
             self.finish_commit();
@@ -70,6 +71,8 @@ impl Executor {
                 self.log.needs_aof_write = true;
             }
         }
+        // A reader of the totals waits for the log, and a reader of an event may ask for them.
+        self.store().totals.publish();
     }
 
     /// Refreshes whether writes are logged. That changes only under the barrier, so it is stable
@@ -168,14 +171,18 @@ impl Executor {
     }
 
     /// Passes the flushed tables to the lazy-free thread together, because a flush produces one per
-    /// shard.
+    /// shard. A few small keys are freed here, which costs less than waking that thread.
     #[cold]
     fn free_flushed(&mut self) {
         let (reported, unreported): (Vec<FlushedTables>, Vec<FlushedTables>) =
             self.effects.flushed.drain(..).partition(|flushed| flushed.counts_in_stats);
         for (flushed, is_reported) in [(reported, true), (unreported, false)] {
             let keys = flushed.iter().map(|flushed| flushed.tables.len()).sum();
-            if !flushed.is_empty() {
+            let effort = || {
+                flushed.iter().try_fold(0, |sum, it| it.tables.free_effort()?.checked_add(sum))
+            };
+            let is_small = keys <= FREE_EFFORT_MAX && effort().is_some_and(|it| it <= FREE_EFFORT_MAX);
+            if !flushed.is_empty() && (is_reported || !is_small) {
                 self.server.memory.lazy_free.free(flushed, keys, is_reported);
             }
         }

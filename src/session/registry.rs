@@ -125,11 +125,6 @@ impl ClientRegistry {
         self.memory.load(Ordering::Relaxed).max(0) as u64
     }
 
-    /// Returns `true` if any client has `flag`.
-    pub fn any_has_flag(&self, flag: ClientFlags) -> bool {
-        self.clients.lock().values().any(|info| info.flags().intersects(flag))
-    }
-
     /// Returns the client that uses the most memory among those that match `predicate`.
     pub fn largest(&self, predicate: impl Fn(&ClientInfo) -> bool) -> Option<Arc<ClientInfo>> {
         let clients = self.clients.lock();

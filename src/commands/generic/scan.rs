@@ -71,6 +71,10 @@ static SCAN: CommandSpec = CommandSpec {
 /// The cap on COUNT. A call of this size takes a few milliseconds and delays other clients.
 const COUNT_MAX: usize = 20_000;
 
+/// SCAN releases its latches after this many tables, or after the table in which it has reached this
+/// many keys.
+const SECTION_LEN_MAX: usize = 32;
+
 /// The low bits of a SCAN cursor are a position in a table. The bits above are the table's number.
 const POSITION_BITS: u32 = PAGE_CURSOR_BITS;
 
@@ -181,32 +185,45 @@ pub(in crate::commands) fn scan_tables(
     found: &mut Vec<Vec<u8>>,
 ) -> Result<(usize, u64), CommandError> {
     let Range { start: mut table, end } = tables;
-    let (mut visited, mut non_empty) = (0, NonEmptySlots::default());
+    let (store, mut visited) = (&cx.server.engine.store, 0);
+    let occupied = store.totals.occupied(cx.db);
+    let mut non_empty = store.is_per_slot().then(NonEmptySlots::default);
+    // Skips the tables of empty shards. Table `t` is in shard `t` modulo their number.
+    let skip_empty = |table: usize| {
+        let (count, shard) = (store.shards.count(), store.shards.of_slot(table as u16));
+        let next = occupied.next(shard).or_else(|| Some(count + occupied.next(0)?));
+        next.map_or(end, |next| end.min(table - shard + next))
+    };
     while table < end && visited < options.count {
-        if cx.server.engine.store.is_per_slot()
-            && position == 0
-            && !non_empty.contains(cx, table as u16)?
-        {
-            table += 1;
-            continue;
+        if position == 0 {
+            table = skip_empty(table);
+            if table == end {
+                break;
+            } else if let Some(slots) = &mut non_empty
+                && !slots.contains(cx, table as u16)?
+            {
+                table += 1;
+                continue;
+            }
         }
-        let next =
-            scan_table(cx, table, position, options.count - visited, |entry, expiry_cutoff_ms| {
-                visited += 1;
-                let has_type = options.kind.is_none_or(|kind| entry.kind().name() == kind);
-                if !has_type || !options.matches(entry.key_bytes()) {
-                    return VisitAction::Keep;
+        let visited_max = options.count.min(visited + SECTION_LEN_MAX);
+        cx.with_shard(store.shards.of_slot(table as u16), |ks| {
+            for _ in 0..SECTION_LEN_MAX {
+                position = scan_table(ks, (table, position), options, (&mut visited, found));
+                if position == 0 {
+                    table = skip_empty(table + 1);
                 }
-                if entry.expires_at_ms().is_some_and(|at| at <= expiry_cutoff_ms) {
-                    return VisitAction::Expire;
+                // A transaction may have become long before the next latch was taken.
+                if table == end
+                    || visited >= visited_max
+                    || store.is_per_slot()
+                    || !ks.spin_lock(table)
+                    || !ks.shard(table).locked.is_empty()
+                {
+                    break;
                 }
-                found.push(entry.key_bytes().to_vec());
-                VisitAction::Keep
-            })?;
-        position = next;
-        if next == 0 {
-            table += 1;
-        }
+            }
+        })?;
     }
     Ok((table, position))
 }
@@ -231,6 +248,7 @@ impl NonEmptySlots {
                 let has_keys = |slot: &u16| db.slot_table(*slot).is_some_and(|t| !t.is_empty());
                 let shard_slots = all.step_by(count).map(|slot| slot as u16);
                 shard_slots.filter(has_keys).for_each(|slot| _ = slots.insert(slot));
+                ks.forget_if_empty(shard, ks.db);
             })?;
             self.checked_shards.insert(shard);
         }
@@ -238,56 +256,43 @@ impl NonEmptySlots {
     }
 }
 
-/// What to do with a visited entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum VisitAction {
-    Keep,
-    /// The entry has expired and is removed after the visit.
-    Expire,
-}
-
-/// Visits about `budget` entries of one table. Returns the position to resume at, or 0 at the end
-/// of the table.
+/// Visits the entries of a latched table until `visited` has reached the count, and deletes the
+/// matches that have expired. Returns the position to resume at, or 0 at the end of the table.
 fn scan_table(
-    cx: &mut ManualCx<'_>,
-    table: usize,
-    position: u64,
-    budget: usize,
-    mut visit: impl FnMut(&Entry, u64) -> VisitAction,
-) -> Result<u64, CommandError> {
-    let store = &cx.server.engine.store;
-    let (shard, slot) = if store.is_per_slot() {
-        (store.shards.of_slot(table as u16), Some(table as u16))
-    } else {
-        (table, None)
+    ks: &mut Keyspace<'_>,
+    (number, mut position): (usize, u64),
+    options: &ScanOptions<'_>,
+    (visited, found): (&mut usize, &mut Vec<Vec<u8>>),
+) -> u64 {
+    let (slot, expiry_cutoff_ms) = (number as u16, ks.expiry_cutoff_ms());
+    let shard = ks.store.shards.of_slot(slot);
+    ks.forget_if_empty(shard, ks.db);
+    let db = ks.shard(shard).db(ks.db);
+    let table = match ks.store.is_per_slot() {
+        true => db.slot_table(slot).filter(|_| !ks.store.is_slot_hidden(slot)),
+        false => db.table(0),
     };
-    cx.with_shard(shard, |ks| {
-        let expiry_cutoff_ms = ks.expiry_cutoff_ms();
-        let db = ks.shard(shard).db(ks.db);
-        let table = match slot {
-            Some(slot) if ks.store.is_slot_hidden(slot) => None,
-            Some(slot) => db.slot_table(slot),
-            None => db.table(0),
-        };
-        let Some(table) = table else { return 0 };
-        let (mut position, mut visited) = (position, 0);
-        let mut expired = Vec::new();
-        loop {
-            position = table.scan_page(position, |entry| {
-                visited += 1;
-                if visit(entry, expiry_cutoff_ms) == VisitAction::Expire {
-                    expired.push(entry.key_bytes().to_vec());
-                }
-            });
-            if position == 0 || visited >= budget {
-                break;
+    let Some(table) = table else { return 0 };
+    let mut expired = Vec::new();
+    loop {
+        position = table.scan_page(position, |entry| {
+            *visited += 1;
+            if options.kind.is_none_or(|kind| entry.kind().name() == kind)
+                && options.matches(entry.key_bytes())
+            {
+                let is_live = entry.expires_at_ms().is_none_or(|at| at > expiry_cutoff_ms);
+                let names = if is_live { &mut *found } else { &mut expired };
+                names.push(entry.key_bytes().to_vec());
             }
+        });
+        if position == 0 || *visited >= options.count {
+            break;
         }
-        if ks.expiry_policy == ExpiryPolicy::Delete {
-            expired.iter().for_each(|name| ks.delete_if_expired(&Key::new(name)));
-        }
-        position
-    })
+    }
+    if ks.expiry_policy == ExpiryPolicy::Delete {
+        expired.iter().for_each(|name| ks.delete_if_expired(&Key::new(name)));
+    }
+    position
 }
 
 /// Returns the slot of all keys that match `pattern`, if the pattern has no wildcard at all or none
@@ -311,7 +316,8 @@ fn keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let len_max = cx.reply_len_max();
     let mark = cx.reply.defer_len();
     let mut count = 0;
-    for shard in 0..cx.server.engine.store.shards.count() {
+    for shard in cx.ks.occupied_shards(cx.ks.db).iter() {
+        cx.ks.forget_if_empty(shard, cx.ks.db);
         for table in visible_tables(&cx.ks, shard) {
             for entry in table.iter() {
                 let is_live = entry.expires_at_ms().is_none_or(|at| at > cx.ks.expiry_cutoff_ms());
@@ -408,7 +414,8 @@ fn visible_tables<'a>(
 
 /// Returns the visible tables of all shards. The caller must have locked all shards.
 fn all_visible_tables<'a>(ks: &'a Keyspace<'_>) -> impl Iterator<Item = &'a Table<Entry>> {
-    (0..ks.store.shards.count()).flat_map(move |shard| visible_tables(ks, shard))
+    let occupied = ks.store.totals.occupied(ks.db);
+    std::iter::successors(occupied.next(0), |shard| occupied.next(shard + 1)).flat_map(move |shard| visible_tables(ks, shard))
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&KEYS, &RANDOMKEY, &SCAN];

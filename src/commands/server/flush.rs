@@ -89,7 +89,10 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&DBSIZE, &FLUSHALL, &FLUSHDB, &S
 
 fn dbsize(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
     let db = cx.db;
-    let keys = cx.with_key_names(|ks| ks.visible_len(db))?;
+    let keys = match cx.server.engine.store.committed_len(db) {
+        Some(keys) if !cx.is_nested() => keys,
+        _ => cx.with_key_names(|ks| ks.visible_len(db))?,
+    };
     cx.reply.len_int(keys);
     Ok(())
 }

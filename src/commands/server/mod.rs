@@ -4,6 +4,7 @@ mod acl;
 mod command;
 mod commandlog;
 mod config;
+mod counts;
 mod debug;
 mod flush;
 mod hotkeys;
@@ -20,14 +21,12 @@ mod save;
 mod shutdown;
 mod time;
 
-use std::collections::BTreeMap;
-
 pub use info::KeyspaceCounts;
 pub(crate) use info::render_sections;
 
-use super::{CommandError, CommandSpec, ManualCx};
+use self::counts::key_counts;
+use super::CommandSpec;
 use tsubame_base::protocol::Reply;
-use tsubame_storage::keyspace::Keyspace;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     acl::COMMANDS,
@@ -49,79 +48,6 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     shutdown::COMMANDS,
     time::COMMANDS,
 ];
-
-/// The key counts of one database.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct KeyCount {
-    keys: usize,
-    expires: usize,
-    /// The sum of the expiry times of all volatile keys, in Unix milliseconds.
-    expiry_sum_ms: u128,
-    /// The number of hashes with expiring fields.
-    volatile_hashes: usize,
-}
-
-impl KeyCount {
-    /// Returns the average remaining TTL of the volatile keys, in milliseconds.
-    fn average_ttl_ms(&self, now_ms: u64) -> u64 {
-        let average = self.expiry_sum_ms.checked_div(self.expires as u128).unwrap_or(0);
-        u64::try_from(average).unwrap_or(u64::MAX).saturating_sub(now_ms)
-    }
-}
-
-/// The key counts of the databases that have keys, by database number.
-type KeyCounts = BTreeMap<u16, KeyCount>;
-
-/// Counts the keys atomically, with all shards locked. Counting shard by shard could observe a
-/// partial MSET or FLUSHALL.
-fn key_counts(cx: &mut ManualCx<'_>) -> Result<KeyCounts, CommandError> {
-    cx.with_key_names(|ks| {
-        let mut counts = KeyCounts::new();
-        for shard in 0..ks.store.shards.count() {
-            add_shard_counts(&mut counts, ks, shard);
-        }
-        counts
-    })
-}
-
-/// Adds one shard's key counts to `counts`.
-fn add_shard_counts(counts: &mut KeyCounts, ks: &Keyspace<'_>, shard: usize) {
-    for (number, db) in ks.shard(shard).dbs().iter().filter(|(_, db)| !db.is_empty()) {
-        let count = counts.entry(number).or_default();
-        count.keys += db.len() - ks.hidden_len(shard, number);
-        count.expires += db.expires();
-        count.expiry_sum_ms += db.expiry_sum_ms();
-        count.volatile_hashes += db.volatile_hashes();
-    }
-}
-
-/// The number of keys that clients are blocked on.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct BlockingKeys {
-    total: usize,
-    /// The keys whose deletion also unblocks a client (XREADGROUP).
-    on_nokey: usize,
-}
-
-/// Counts the keys that clients are blocked on. Shards are visited one at a time, so the sum is not
-/// an atomic snapshot.
-fn count_blocking_keys(cx: &mut ManualCx<'_>) -> Result<BlockingKeys, CommandError> {
-    let mut count = BlockingKeys::default();
-    for shard in 0..cx.server.engine.store.shards.count() {
-        cx.with_shard(shard, |ks| count.add(ks, shard))?;
-    }
-    Ok(count)
-}
-
-impl BlockingKeys {
-    fn add(&mut self, ks: &Keyspace<'_>, shard: usize) {
-        let waiters = &ks.shard(shard).waiters;
-        if !waiters.is_empty() {
-            self.total += waiters.len();
-            self.on_nokey += waiters.group_key_count();
-        }
-    }
-}
 
 /// Writes the HELP reply of a container command, adding the standard header and footer to `lines`.
 pub(in crate::commands) fn write_help(reply: &mut Reply<'_>, command: &str, lines: &[&str]) {

@@ -114,6 +114,7 @@ pub(super) fn block_client(call: &mut Call<'_>, mut request: BlockRequest, start
     for key in &request.keys {
         let key = Key::new(key);
         executor.shard_mut(key.slot).waiters.add(client.db, &key, waiter.clone());
+        executor.store().totals.blocking.insert(executor.store().shards.of_slot(key.slot));
     }
     let has_deadline = request.deadline_ms.is_some();
     client.blocked = Some(Box::new(BlockedState {

@@ -244,6 +244,7 @@ impl Executor {
             self.check_keyspace_access(access)?;
             self.acquire_barrier()?;
             self.check_keyspace_access(access).inspect_err(|_| self.release())?;
+            debug_assert!(self.store().lock_table.has_owners() || self.store().are_totals_exact());
             self.effects.locks.covers_keyspace =
                 matches!(access, KeyspaceAccess::Values | KeyspaceAccess::Exclusive);
         } else {
@@ -326,6 +327,7 @@ impl Executor {
         // guarantees.
         unsafe { self.server.engine.store.shards.begin_batch(&mut self.held) };
         f(self);
+        self.store().totals.publish();
         self.held.end_batch();
     }
 

@@ -219,8 +219,11 @@ impl Executor {
         if self.keyspace(0).shrink_slot(slot, cursor) {
             return Ok(false);
         }
-        server.engine.store.pending_deletion.remove(slot);
         self.keyspace(0).drop_slot(slot);
+        // The slot stays hidden until the key totals no longer include it.
+        self.log_changes();
+        std::sync::atomic::fence(std::sync::atomic::Ordering::Release);
+        server.engine.store.pending_deletion.remove(slot);
         Ok(true)
     }
 }

@@ -12,6 +12,7 @@ use std::ptr::NonNull;
 
 use corosensei::stack::{DefaultStack, Stack};
 use corosensei::{Coroutine, CoroutineResult, Yielder};
+use tsubame_storage::keyspace::CountChanges;
 use tsubame_base::sys::{TemporaryMemory, fault_injection, os, temporary};
 
 use crate::dispatch::executor::Executor;
@@ -182,7 +183,9 @@ impl Executor {
         // is cleared whenever a coroutine is suspended or ends, and a panic in a coroutine ends the
         // process.
         let running = unsafe { yielder.as_ref() };
+        let count_changes = CountChanges::suspend();
         let time_slice = running.suspend(suspension);
+        count_changes.resume();
         YIELDER.set(Some(yielder));
         self.transaction.time_slice = time_slice;
         self.transaction.idle_ticks += time_slice.started_at.saturating_sub(suspended_at);

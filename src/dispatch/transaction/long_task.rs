@@ -52,6 +52,8 @@ impl LongTask {
         executor.claim_logged_writes();
         executor.run_section(|executor| {
             (self.body)(executor);
+            // Its creator may have published the counts of the first part of a transaction.
+            executor.log_changes();
             executor.unlock_owned_keys(false);
         });
         executor.flush_acl_log();

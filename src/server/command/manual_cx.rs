@@ -58,6 +58,12 @@ pub struct ManualCx<'a> {
 }
 
 impl ManualCx<'_> {
+    /// Returns `true` if the command runs under the barrier of a transaction, a script or a replay,
+    /// whose changes the key totals do not include yet.
+    pub fn is_nested(&self) -> bool {
+        self.pending_reply.is_none() || self.is_replay
+    }
+
     /// Runs `f` with one shard latched. If this or another `with_` method returns `Err`, the
     /// command must return immediately.
     pub fn with_shard<R>(

@@ -19,6 +19,12 @@ pub struct ShardSet {
 impl ShardSet {
     pub const EMPTY: Self = Self { words: [0; WORDS], used_words: 0 };
 
+    /// Creates a set from a bitmap, with shard 0 in the lowest bit of the first word.
+    pub fn from_words(words: [u64; WORDS]) -> Self {
+        let used_words = words.iter().rfold(0, |used, word| used << 1 | u64::from(*word != 0));
+        Self { words, used_words }
+    }
+
     #[inline]
     pub fn insert(&mut self, shard: usize) {
         self.words[shard / 64] |= 1 << (shard % 64);

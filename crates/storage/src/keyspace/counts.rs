@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use super::totals::KeyTotals;
 use super::db::TableId;
 
 /// Tables are summed in groups of this size, so that finding the n-th key of 1,024 tables takes
@@ -19,11 +20,13 @@ pub(super) struct ShardCount {
     keys: [AtomicU64; 2],
     /// The pending bytes of the whole store, for the databases that are created in this shard.
     pub(super) pending_total: Arc<AtomicI64>,
+    /// The totals that include these keys, if any, and the number of the shard.
+    totals: Option<(Arc<KeyTotals>, usize)>,
 }
 
 impl ShardCount {
-    pub(super) fn new(pending_total: Arc<AtomicI64>) -> Arc<Self> {
-        Arc::new(Self { keys: Default::default(), pending_total })
+    pub(super) fn new(pending_total: Arc<AtomicI64>, totals: Option<(Arc<KeyTotals>, usize)>) -> Arc<Self> {
+        Arc::new(Self { keys: Default::default(), pending_total, totals })
     }
 
     pub(super) fn get(&self, volatile: bool) -> u64 {
@@ -31,7 +34,10 @@ impl ShardCount {
     }
 
     #[inline]
-    fn add(&self, delta: [i64; 2]) {
+    fn add(&self, db: u16, delta: [i64; 2]) {
+        if let Some((totals, shard)) = &self.totals {
+            totals.record(*shard, db, delta);
+        }
         for (count, delta) in self.keys.iter().zip(delta) {
             count
                 .store(count.load(Ordering::Relaxed).wrapping_add_signed(delta), Ordering::Relaxed);
@@ -46,24 +52,26 @@ pub(super) struct KeyCounts {
     /// one table.
     parts: Box<[Count]>,
     shard: Arc<ShardCount>,
+    db: u16,
 }
 
 impl KeyCounts {
-    pub(super) fn new(shard: Arc<ShardCount>) -> Self {
-        Self { total: [0; 2], parts: Box::default(), shard }
+    pub(super) fn new(shard: Arc<ShardCount>, db: u16) -> Self {
+        Self { total: [0; 2], parts: Box::default(), shard, db }
     }
 
     /// Resets the counts for `tables` empty tables.
     pub(super) fn reset(&mut self, tables: usize) {
-        self.shard.add(negated(std::mem::take(&mut self.total)));
+        self.shard.add(self.db, negated(std::mem::take(&mut self.total)));
         let parts = if tables > 1 { tables.div_ceil(GROUP_SIZE) + tables } else { 0 };
         self.parts = vec![[0; 2]; parts].into();
     }
 
-    /// Moves these counts from the current shard total to `shard`.
-    pub(super) fn move_to(&mut self, shard: Arc<ShardCount>) {
-        shard.add(self.total.map(|count| count as i64));
-        std::mem::replace(&mut self.shard, shard).add(negated(self.total));
+    /// Moves these counts to database `db` of the shard total `shard`.
+    pub(super) fn move_to(&mut self, shard: Arc<ShardCount>, db: u16) {
+        shard.add(db, self.total.map(|count| count as i64));
+        self.shard.add(self.db, negated(self.total));
+        (self.shard, self.db) = (shard, db);
     }
 
     #[inline]
@@ -72,7 +80,7 @@ impl KeyCounts {
             *count = [count[0].wrapping_add_signed(keys), count[1].wrapping_add_signed(volatile)];
         };
         add(&mut self.total);
-        self.shard.add([keys, volatile]);
+        self.shard.add(self.db, [keys, volatile]);
         if !self.parts.is_empty() {
             let groups = self.groups();
             add(&mut self.parts[table / GROUP_SIZE]);
@@ -129,7 +137,7 @@ mod tests {
     fn each_rank_maps_to_the_table_that_holds_it() {
         for tables in [1, 16, 32, 1024] {
             let shard = Arc::<ShardCount>::default();
-            let mut counts = KeyCounts::new(shard.clone());
+            let mut counts = KeyCounts::new(shard.clone(), 0);
             counts.reset(tables);
             let keys = |table: usize| (table + 1) % 3;
             (0..tables).for_each(|table| counts.add(table, keys(table) as i64, 0));

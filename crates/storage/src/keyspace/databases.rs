@@ -33,10 +33,10 @@ pub struct Databases {
 impl Databases {
     pub(super) fn new(layout: Layout, count: Arc<ShardCount>) -> Self {
         Self {
-            zero: Db::new(layout, count.clone()),
+            zero: Db::new(layout, count.clone(), 0),
             others: BTreeMap::new(),
             last_borrowed: 0,
-            empty: Db::new(layout, count.clone()),
+            empty: Db::new(layout, count.clone(), 0),
             layout,
             count,
         }
@@ -44,7 +44,7 @@ impl Databases {
 
     /// Creates an empty set with the same layout and a separate total.
     pub(super) fn new_staging(&self) -> Self {
-        Self::new(self.layout, ShardCount::new(self.count.pending_total.clone()))
+        Self::new(self.layout, ShardCount::new(self.count.pending_total.clone(), None))
     }
 
     #[inline]
@@ -69,7 +69,7 @@ impl Databases {
         if previous != number && self.others.get(&previous).is_some_and(|db| db.is_unused()) {
             self.others.remove(&previous);
         }
-        let create = || Box::new(Db::new(self.layout, self.count.clone()));
+        let create = || Box::new(Db::new(self.layout, self.count.clone(), number));
         self.others.entry(number).or_insert_with(create)
     }
 
@@ -126,15 +126,15 @@ impl Databases {
 
     /// Replaces a database with an empty one, and returns it with its indexes and its snapshot.
     pub(super) fn detach(&mut self, number: u16) -> Db {
-        let empty = Db::new(self.layout, self.count.clone());
+        let empty = Db::new(self.layout, self.count.clone(), number);
         let mut detached = mem::replace(self.get_mut(number), empty);
-        detached.counts.move_to(Arc::default());
+        detached.counts.move_to(Arc::default(), number);
         detached
     }
 
     /// Reverses [`Databases::detach`]. Returns the keys that were added in the meantime.
     pub(super) fn reattach(&mut self, number: u16, mut detached: Db) -> RemovedTables {
-        detached.counts.move_to(self.count.clone());
+        detached.counts.move_to(self.count.clone(), number);
         mem::replace(self.get_mut(number), detached).take()
     }
 
@@ -142,8 +142,9 @@ impl Databases {
         if a == b || self.get(a).is_unused() && self.get(b).is_unused() {
             return;
         }
-        let mut db = Db::new(self.layout, self.count.clone());
+        let mut db = Db::new(self.layout, self.count.clone(), a);
         for number in [a, b, a] {
+            db.counts.move_to(self.count.clone(), number);
             mem::swap(&mut db, self.get_mut(number));
         }
     }
@@ -154,7 +155,7 @@ impl Databases {
         mem::swap(&mut self.count, &mut other.count);
         for dbs in [self, other] {
             let count = dbs.count.clone();
-            dbs.for_each_mut(|_, db| db.counts.move_to(count.clone()));
+            dbs.for_each_mut(|number, db| db.counts.move_to(count.clone(), number));
         }
     }
 }
@@ -167,13 +168,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::keyspace::{Entry, Key, Obj};
+    use crate::keyspace::{Entry, Key, KeyTotals, Obj};
 
     proptest! {
         /// The model is the set of databases that contain the only key.
         #[test]
         fn only_used_databases_are_stored(ops in vec((0..4, 0u16..6, 0u16..6), 0..60)) {
-            let count = Arc::<ShardCount>::default();
+            let totals = Arc::new(KeyTotals::new(6));
+            let count = ShardCount::new(Arc::default(), Some((totals.clone(), 0)));
             let mut dbs = Databases::new(Layout::Single, count.clone());
             let (mut model, key) = (BTreeSet::new(), Key::new(b"k"));
             for (op, a, b) in ops {
@@ -197,6 +199,9 @@ mod tests {
                 prop_assert!(dbs.numbers_where(|db| !db.is_empty()).iter().eq(&model));
                 prop_assert!(dbs.others.values().filter(|db| db.is_empty()).count() <= 1);
                 prop_assert_eq!(count.get(false), model.len() as u64);
+                totals.publish();
+                prop_assert!((0..6).all(|db| totals.get(db, false) == dbs.get(db).len()));
+                prop_assert!(model.iter().all(|db| totals.occupied(*db).next(0) == Some(0)));
             }
         }
     }

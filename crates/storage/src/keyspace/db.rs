@@ -88,7 +88,7 @@ impl fmt::Debug for Db {
 
 impl Db {
     /// Creates an empty database whose keys are added to the shard total `shard`.
-    pub(super) fn new(layout: Layout, shard: Arc<ShardCount>) -> Self {
+    pub(super) fn new(layout: Layout, shard: Arc<ShardCount>, number: u16) -> Self {
         Self {
             layout,
             tables: Box::default(),
@@ -96,7 +96,7 @@ impl Db {
             expiry_stats: ExpiryStats::default(),
             pending: PendingBytes::new(shard.pending_total.clone()),
             lap: Lap::default(),
-            counts: KeyCounts::new(shard),
+            counts: KeyCounts::new(shard, number),
             indexes: DbIndexes::default(),
             copied_mark: CopiedMark::default(),
             snapshot: None,

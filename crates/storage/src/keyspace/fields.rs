@@ -4,6 +4,8 @@
 //! of the expiry times of its fields. Setting a field TTL or inserting such a hash updates the
 //! index. The index is only a hint: a stale entry is corrected when it becomes due.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tsubame_base::sys::defrag::Defrag;
 use tsubame_types::blob::Field;
 use tsubame_types::hash::Hash;
@@ -20,6 +22,13 @@ use super::view::Keyspace;
 const STEP_HASHES: usize = 20;
 const STEP_FIELDS: usize = 400;
 
+static HAS_BEEN_USED: AtomicBool = AtomicBool::new(false);
+
+/// Returns `false` if no hash field in this process has ever had a TTL.
+pub fn may_have_field_ttls() -> bool {
+    HAS_BEEN_USED.load(Ordering::Relaxed)
+}
+
 /// The index. Each key is stored as a [`Field`] with an expiry time and an empty value.
 #[derive(Default)]
 pub(super) struct FieldExpiryIndex(Table<Field>);
@@ -33,6 +42,9 @@ impl FieldExpiryIndex {
                 indexed.record_expiry(at);
             }
             return;
+        }
+        if !may_have_field_ttls() {
+            HAS_BEEN_USED.store(true, Ordering::Relaxed);
         }
         self.0.insert_unique(key.hash, Field::new(key.bytes, b"", Some(at)));
     }

@@ -4,9 +4,10 @@
 use std::ops::RangeInclusive;
 
 use smallvec::SmallVec;
-use tsubame_base::shard::SLOTS;
+use tsubame_base::shard::{SLOTS, ShardSet};
 use tsubame_types::table::Table;
 
+use super::totals::DB_CLASSES;
 use super::db::Db;
 use super::documents::{DatabaseReset, SEARCH_DB};
 use super::key::{Key, key_slot};
@@ -37,8 +38,10 @@ impl Keyspace<'_> {
         if range.contains(&SEARCH_DB) {
             self.record_database_reset(DatabaseReset::Flushed);
         }
-        let mut removed = 0;
-        for shard in 0..self.store.shards.count() {
+        let (mut removed, mut shards) = (0, ShardSet::EMPTY);
+        let classes = range.clone().take(DB_CLASSES.into());
+        classes.clone().for_each(|db| shards.insert_all(&self.occupied_shards(db)));
+        for shard in shards.iter() {
             let ShardData { dbs, watchers, .. } = self.shard_mut(shard);
             watchers.touch_all_dbs(|db, key| {
                 let existed = range.contains(&db) && dbs.get(db).find(&Key::new(key)).is_some();
@@ -58,6 +61,7 @@ impl Keyspace<'_> {
                 }
             }
             self.shard_mut(shard).dbs.free_unused();
+            classes.clone().for_each(|db| self.forget_if_empty(shard, db));
             self.wake_all(shard, |db| range.contains(&db));
         }
         self.stats.dirty.add(removed as u64);
@@ -222,6 +226,9 @@ impl Keyspace<'_> {
     /// Returns the number of keys of `db` in one shard that belong to hidden slots, which are being
     /// imported or are pending deletion.
     pub fn hidden_len(&self, shard: usize, db: u16) -> usize {
+        if !self.store.has_hidden_slots() {
+            return 0;
+        }
         let data = self.shard(shard).db(db);
         let tables = self.store.hidden_slots(shard).filter_map(|slot| data.slot_table(slot));
         tables.map(Table::len).sum()
@@ -235,7 +242,7 @@ impl Keyspace<'_> {
 
     /// Returns the number of keys in a database, over all shards.
     pub fn db_len(&self, db: u16) -> usize {
-        (0..self.store.shards.count()).map(|shard| self.shard(shard).db(db).len()).sum()
+        self.occupied_shards(db).iter().map(|shard| self.shard(shard).db(db).len()).sum()
     }
 
     /// Like [`Keyspace::db_len`], but excludes the keys of hidden slots.
@@ -249,7 +256,7 @@ impl Keyspace<'_> {
 
     /// Returns the number of keys with an expiry time in a database, over all shards.
     pub fn db_expires(&self, db: u16) -> usize {
-        (0..self.store.shards.count()).map(|shard| self.shard(shard).db(db).expires()).sum()
+        self.occupied_shards(db).iter().map(|shard| self.shard(shard).db(db).expires()).sum()
     }
 }
 

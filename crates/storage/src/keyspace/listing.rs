@@ -68,10 +68,14 @@ impl Listing {
             let Some(table) = tables.get(self.table) else { return true };
             let from = self.cursor;
             self.cursor = table.scan(from, |entry| {
-                let hash = entry.hash();
+                // Most keys do not match, so their hashes are not needed.
+                let (count, len) = (names.count, names.bytes.len());
+                collect_if_live(&*self.collector, self.expiry_cutoff_ms, entry, names);
+                let Some(hash) = (names.count > count).then(|| entry.hash()) else { return };
                 // If the table has shrunk, part of this bucket may have been listed already.
-                if cursor_for_hash(hash) >= from && !self.handled.contains(&(self.table, hash)) {
-                    collect_if_live(&*self.collector, self.expiry_cutoff_ms, entry, names);
+                if cursor_for_hash(hash) < from || self.handled.contains(&(self.table, hash)) {
+                    names.count = count;
+                    names.bytes.truncate(len);
                 }
             });
             self.table += usize::from(self.cursor == 0);

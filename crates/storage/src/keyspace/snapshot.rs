@@ -234,6 +234,14 @@ pub struct RemovedTables {
 }
 
 impl RemovedTables {
+    /// Returns about the number of allocations that dropping the tables frees, or `None` if a
+    /// snapshot needs them first. Visits every key.
+    pub fn free_effort(&self) -> Option<usize> {
+        let entries = self.tables.iter().flat_map(Table::iter);
+        let efforts = entries.map(|entry| entry.obj().map_or(1, |obj| obj.free_effort()));
+        self.snapshot.is_none().then(|| efforts.fold(0, usize::saturating_add))
+    }
+
     /// Returns the number of keys in the tables.
     pub fn len(&self) -> usize {
         self.tables.iter().map(Table::len).sum()

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
 use parking_lot::Mutex;
-use tsubame_base::shard::{AtomicSlotSet, LockTable, Shards, shard_count};
+use tsubame_base::shard::{AtomicSlotSet, KeyspaceAccess, LockTable, Shards, shard_count};
 use tsubame_config::Config;
 
+use super::totals::KeyTotals;
 use super::compact::Compaction;
 use super::counts::ShardCount;
 use super::db::{Layout, TableId};
@@ -32,6 +33,8 @@ pub struct Store {
     min_expiries: Box<[AtomicU64]>,
     /// The number of keys in each shard, readable without its latch.
     pub(super) counts: Box<[Arc<ShardCount>]>,
+    /// Not maintained in a scratch store.
+    pub totals: Arc<KeyTotals>,
     /// Slots that are being imported. Until this node owns them, only the source node counts,
     /// lists, evicts and expires their keys. A slot's flag changes only while all shards are held
     /// or the slot is empty.
@@ -68,6 +71,15 @@ impl Store {
         latching_threads: usize,
         cluster: bool,
     ) -> Self {
+        Self::build(config, (threads, latching_threads), cluster, true)
+    }
+
+    fn build(
+        config: Arc<Config>,
+        (threads, latching_threads): (usize, usize),
+        cluster: bool,
+        has_totals: bool,
+    ) -> Self {
         let count = shard_count(threads);
         let databases =
             if cluster { config.cluster_databases.get() } else { config.databases.get() };
@@ -78,8 +90,11 @@ impl Store {
             Layout::Single
         };
         let compaction = Compaction::new(config.clone());
-        let counts =
-            Box::from_iter((0..count).map(|_| ShardCount::new(compaction.pending_total.clone())));
+        let totals = Arc::new(KeyTotals::new(if has_totals { databases } else { 0 }));
+        let counts = Box::from_iter((0..count).map(|shard| {
+            let totals = has_totals.then(|| (totals.clone(), shard));
+            ShardCount::new(compaction.pending_total.clone(), totals)
+        }));
         let shards = Shards::new(count, latching_threads == 1, |shard| {
             ShardData::new(layout, counts[shard].clone())
         });
@@ -96,6 +111,7 @@ impl Store {
             per_slot: cluster,
             min_expiries,
             counts,
+            totals,
             importing: AtomicSlotSet::default(),
             pending_deletion: Arc::default(),
             replayed_drops: Box::default(),
@@ -113,7 +129,7 @@ impl Store {
 
     /// Creates a single-threaded scratch store for entries detached from this store.
     pub fn new_scratch(&self) -> Self {
-        let mut scratch = Self::new(self.config.clone(), 1, 1, false);
+        let mut scratch = Self::build(self.config.clone(), (1, 1), false, false);
         scratch.databases = self.databases;
         // Record changes through the client tracking hook, so that the normal write path needs no
         // additional check.
@@ -162,6 +178,22 @@ impl Store {
     /// Returns the number of keys in all databases. Needs no latch, and can lag in the same way.
     pub fn key_count(&self) -> u64 {
         self.counts.iter().map(|count| count.get(false)).sum()
+    }
+
+    /// Returns the number of visible keys in a database without a latch, or `None` if only the
+    /// shards can tell. The caller must be in a batch, and outside a transaction.
+    pub fn committed_len(&self, db: u16) -> Option<usize> {
+        let was_plain =
+            !self.has_hidden_slots() && !self.lock_table.conflicts_with(KeyspaceAccess::Names);
+        fence(Ordering::Acquire);
+        let len = self.totals.get(db, false);
+        (was_plain && !self.totals.is_changing() && !self.has_hidden_slots()).then_some(len)
+    }
+
+    /// Returns `true` if the totals agree with the shards, as they must when no write is running.
+    pub fn are_totals_exact(&self) -> bool {
+        let total: usize = (0..self.databases).map(|db| self.totals.get(db, false)).sum();
+        total as u64 == self.key_count()
     }
 
     pub fn databases(&self) -> u16 {

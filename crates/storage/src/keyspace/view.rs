@@ -238,7 +238,7 @@ impl<'a> Keyspace<'a> {
 
     /// Tries to latch another shard, spinning only briefly.
     #[inline]
-    pub(super) fn spin_lock(&mut self, shard: usize) -> bool {
+    pub fn spin_lock(&mut self, shard: usize) -> bool {
         self.store.shards.spin_lock(self.held, shard)
     }
 

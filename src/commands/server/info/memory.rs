@@ -1,11 +1,15 @@
 //! The memory section of INFO.
 
+use std::sync::LazyLock;
+
 use tsubame_storage::keyspace::TemplateStats;
 use tsubame_storage::stats::human_bytes;
 use tsubame_types::node_compression::NodeStats;
 
 use super::{InfoWriter, sections};
 use crate::server::{LogMemory, Server};
+
+static SYSTEM_MEMORY_BYTES: LazyLock<u64> = LazyLock::new(tsubame_base::sys::system_memory_bytes);
 
 pub(super) fn memory(out: &mut InfoWriter<'_>) {
     let server = out.server;
@@ -28,7 +32,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("allocator_active", used.active);
     out.field("allocator_resident", used.resident);
     out.field("allocator_muzzy", used.muzzy);
-    write_bytes(out, "total_system_memory", tsubame_base::sys::system_memory_bytes());
+    write_bytes(out, "total_system_memory", *SYSTEM_MEMORY_BYTES);
     let scripting = &server.scripting;
     let (vm, cache) = (scripting.vm_bytes() as u64, scripting.cache.stats());
     out.field("used_memory_lua", vm);
@@ -50,7 +54,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     write_ratio(out, "allocator_rss", used.resident, used.active);
     write_ratio(out, "rss_overhead", used.rss, used.resident);
     let fragmentation = used.rss as f64 / used.allocated.max(1) as f64;
-    out.field("mem_fragmentation_ratio", format!("{fragmentation:.2}"));
+    out.field("mem_fragmentation_ratio", format_args!("{fragmentation:.2}"));
     out.field("mem_fragmentation_bytes", used.rss as i64 - used.allocated as i64);
     let log = OplogMemory::from_server(server);
     let temporary = used.allocated.saturating_sub(server.memory.accounting.counted());
@@ -105,13 +109,16 @@ impl OplogMemory {
 
 fn write_bytes(out: &mut InfoWriter<'_>, name: &str, bytes: u64) {
     out.field(name, bytes);
-    out.field(format!("{name}_human"), human_bytes(bytes));
+    out.text.push_str(name);
+    out.field("_human", human_bytes(bytes));
 }
 
 fn write_ratio(out: &mut InfoWriter<'_>, name: &str, larger: u64, smaller: u64) {
     let ratio = larger as f64 / smaller.max(1) as f64;
-    out.field(format!("{name}_ratio"), format!("{ratio:.2}"));
-    out.field(format!("{name}_bytes"), larger as i64 - smaller as i64);
+    out.text.push_str(name);
+    out.field("_ratio", format_args!("{ratio:.2}"));
+    out.text.push_str(name);
+    out.field("_bytes", larger as i64 - smaller as i64);
 }
 
 fn write_zeros(out: &mut InfoWriter<'_>, names: &[&str]) {

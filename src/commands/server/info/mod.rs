@@ -12,13 +12,12 @@ use std::fmt::{Display, Write as _};
 pub(super) use memory::OplogMemory;
 
 use self::key_sizes::KeySizes;
-use super::{BlockingKeys, KeyCounts};
+use super::counts::{BlockingKeys, KeyCounts, add_shard_counts, approximate_key_counts, count_blocking_keys};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run,
     WhileBusy,
 };
 use crate::server::Server;
-use crate::session::ClientFlags;
 use tsubame_base::protocol::Args;
 use tsubame_base::sys::unix_ms;
 use tsubame_storage::keyspace::Keyspace;
@@ -91,7 +90,7 @@ struct InfoWriter<'a> {
     server: &'a Server,
     /// The key counts per database. Empty unless the keyspace section is requested.
     keys: &'a KeyCounts,
-    /// Zero unless the clients or keyspace section is requested.
+    /// Zero unless the clients section is requested.
     blocking_keys: BlockingKeys,
     /// Empty unless the keysizes section is requested.
     key_sizes: &'a KeySizes,
@@ -111,7 +110,9 @@ impl InfoWriter<'_> {
 
     fn field(&mut self, name: impl AsRef<str>, value: impl Display) {
         self.text.push_str(name.as_ref());
-        let _ = write!(self.text, ":{value}\r\n");
+        self.text.push(':');
+        let _ = write!(self.text, "{value}");
+        self.text.push_str("\r\n");
     }
 }
 
@@ -127,7 +128,7 @@ impl KeyspaceCounts {
     /// Adds the counts of one shard. The total is an atomic snapshot only if the caller holds all
     /// shards throughout.
     pub fn add(&mut self, ks: &Keyspace<'_>, shard: usize) {
-        super::add_shard_counts(&mut self.keys, ks, shard);
+        add_shard_counts(&mut self.keys, ks, shard);
         self.blocking_keys.add(ks, shard);
     }
 }
@@ -161,9 +162,7 @@ fn section_filter(args: &Args<'_>) -> impl Fn(&Section) -> bool {
     }
 }
 
-/// Collects the counts that the selected sections need. Many clients send INFO on every connect and
-/// there are up to 1,024 shards, so the shards are visited at most once. The clients section skips
-/// them if no client is blocked.
+/// Collects the counts that the selected sections need.
 fn collect_counts(
     cx: &mut ManualCx<'_>,
     is_selected: &impl Fn(&Section) -> bool,
@@ -171,11 +170,10 @@ fn collect_counts(
     let wants = |name| SECTIONS.iter().any(|section| section.name == name && is_selected(section));
     let mut counts = KeyspaceCounts::default();
     if wants("keyspace") {
-        cx.with_key_names(|ks| {
-            (0..ks.store.shards.count()).for_each(|shard| counts.add(ks, shard));
-        })?;
-    } else if wants("clients") && cx.server.clients.any_has_flag(ClientFlags::BLOCKED) {
-        counts.blocking_keys = super::count_blocking_keys(cx)?;
+        counts.keys = approximate_key_counts(cx)?;
+    }
+    if wants("clients") {
+        counts.blocking_keys = count_blocking_keys(cx)?;
     }
     if wants("keysizes") {
         counts.key_sizes = cx.with_barrier(|ks| KeySizes::count(ks))?;

@@ -160,7 +160,7 @@ pub(super) fn persistence(out: &mut InfoWriter<'_>) {
     out.field("current_cow_size_age", 0);
     let (keys, keys_total) = saves.keys;
     let percent = 100.0 * keys as f64 / keys_total.max(1) as f64;
-    out.field("current_fork_perc", format!("{percent:.2}"));
+    out.field("current_fork_perc", format_args!("{percent:.2}"));
     out.field("current_save_keys_processed", keys);
     out.field("current_save_keys_total", keys_total);
     out.field("rdb_changes_since_last_save", unsaved_changes(server));
@@ -216,7 +216,7 @@ pub(super) fn persistence(out: &mut InfoWriter<'_>) {
         out.field("loading_rdb_used_mem", 0);
         out.field("loading_loaded_bytes", bytes);
         let percent = 100.0 * bytes as f64 / total.max(1) as f64;
-        out.field("loading_loaded_perc", format!("{percent:.2}"));
+        out.field("loading_loaded_perc", format_args!("{percent:.2}"));
         out.field("loading_eta_seconds", remaining_ms.unwrap_or(0) / 1000);
     }
 }
@@ -252,7 +252,7 @@ pub(super) fn backup(out: &mut InfoWriter<'_>) {
     out.field("backup_enabled", u8::from(!out.server.config.backup_url.is_empty()));
     out.field("backup_status", status.name());
     out.field("backup_failing", u8::from(status.is_failing()));
-    out.field("backup_lag_seconds", format!("{:.3}", status.lag_ms() as f64 / 1000.0));
+    out.field("backup_lag_seconds", format_args!("{:.3}", status.lag_ms() as f64 / 1000.0));
     out.field("backup_lag_bytes", status.lag_bytes);
     out.field("backup_last_snapshot_time", status.last_snapshot_ms / 1000);
     out.field("backup_last_upload_time", status.last_upload_ms / 1000);
@@ -326,7 +326,7 @@ fn write_replica_fields(out: &mut InfoWriter<'_>, primary: &Primary, end: u64) {
         out.field("master_sync_total_bytes", total);
         out.field("master_sync_read_bytes", received);
         out.field("master_sync_left_bytes", total.saturating_sub(received));
-        out.field("master_sync_perc", format!("{percent:.2}"));
+        out.field("master_sync_perc", format_args!("{percent:.2}"));
         out.field("master_sync_last_io_seconds_ago", last_io_s);
     }
     if !is_up {
@@ -347,17 +347,17 @@ fn write_replica_fields(out: &mut InfoWriter<'_>, primary: &Primary, end: u64) {
 
 pub(super) fn cpu(out: &mut InfoWriter<'_>) {
     let (user, system) = cpu_seconds();
-    let (main_user, main_system) = thread_cpu_seconds(std::process::id());
+    let (main_user, main_system) = main_thread_cpu_seconds(out.now_ms);
     out.section("CPU");
-    out.field("used_cpu_sys", format!("{system:.6}"));
-    out.field("used_cpu_user", format!("{user:.6}"));
+    out.field("used_cpu_sys", format_args!("{system:.6}"));
+    out.field("used_cpu_user", format_args!("{user:.6}"));
     out.field("used_cpu_sys_children", "0.000000");
     out.field("used_cpu_user_children", "0.000000");
-    out.field("used_cpu_sys_main_thread", format!("{main_system:.6}"));
-    out.field("used_cpu_user_main_thread", format!("{main_user:.6}"));
+    out.field("used_cpu_sys_main_thread", format_args!("{main_system:.6}"));
+    out.field("used_cpu_user_main_thread", format_args!("{main_user:.6}"));
     let first = out.server.workers.stats.first().map_or(0, |worker| worker.busy_ticks.get());
     let active = out.server.clock.delta_as_nanos(0, first) as f64 / 1e9;
-    out.field("used_active_time_main_thread", format!("{active:.6}"));
+    out.field("used_active_time_main_thread", format_args!("{active:.6}"));
     // The other workers are reported as I/O threads, because each does the I/O of its own clients.
     for (id, worker) in out.server.workers.stats.iter().enumerate().skip(1) {
         let active = out.server.clock.delta_as_nanos(0, worker.busy_ticks.get()) as f64 / 1e9;
@@ -365,12 +365,22 @@ pub(super) fn cpu(out: &mut InfoWriter<'_>) {
     }
 }
 
+/// Reading these times costs as much as the rest of `INFO`, and they advance in steps of 10 ms.
+fn main_thread_cpu_seconds(now_ms: u64) -> (f64, f64) {
+    static LAST: parking_lot::Mutex<(u64, (f64, f64))> = parking_lot::Mutex::new((0, (0.0, 0.0)));
+    let mut last = LAST.lock();
+    if last.0.abs_diff(now_ms) >= 10 {
+        *last = (now_ms, thread_cpu_seconds(std::process::id()));
+    }
+    last.1
+}
+
 pub(super) fn modules(out: &mut InfoWriter<'_>) {
     out.section("Modules");
     for module in crate::commands::value_types::modules() {
         let (name, version) = (module.name, module.version);
         let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
-        out.field("module", format!("name={name},ver={version},{rest}"));
+        out.field("module", format_args!("name={name},ver={version},{rest}"));
     }
     // Redis appends the fields of its modules here, and `tsubame import` reads them.
     if out.server.engine.store.has_search_indexes() {

@@ -1,0 +1,213 @@
+//! What whole-keyspace commands can know without visiting the shards: the committed key counts of
+//! each database, and the shards that may have keys. See `docs/internals/key-totals.md`.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+
+use tsubame_base::shard::{SHARDS_MAX, ShardSet};
+
+use super::view::Keyspace;
+
+/// Databases whose numbers are equal modulo this share a set of occupied shards.
+pub(super) const DB_CLASSES: u16 = 16;
+
+thread_local! {
+    static UNPUBLISHED: RefCell<CountChanges> = const { RefCell::new(CountChanges::NONE) };
+}
+
+/// The totals of a store.
+#[derive(Debug)]
+pub struct KeyTotals {
+    /// For each database, all keys and those with an expiry time.
+    counts: Box<[[AtomicI64; 2]]>,
+    /// The number of commits that are changing the counts of several databases.
+    changing: AtomicUsize,
+    occupied: [ShardHints; DB_CLASSES as usize],
+    /// The shards that may have blocked clients.
+    pub blocking: ShardHints,
+}
+
+/// A superset of the shards with some property. A shard is added and removed under its latch.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub struct ShardHints([AtomicU64; SHARDS_MAX / 64]);
+
+/// The changes to the key counts that the running work of a thread has not committed yet.
+#[derive(Debug)]
+#[must_use = "the totals depend on these changes"]
+pub struct CountChanges {
+    /// The database that was changed last, and its change.
+    db: u16,
+    delta: [i64; 2],
+    others: BTreeMap<u16, [i64; 2]>,
+}
+
+impl KeyTotals {
+    pub(super) fn new(databases: u16) -> Self {
+        let (changing, occupied, blocking) = Default::default();
+        let counts = (0..databases).map(|_| Default::default()).collect();
+        Self { counts, changing, occupied, blocking }
+    }
+
+    /// Returns the committed number of keys in a database, or of those with an expiry time.
+    #[inline]
+    pub fn get(&self, db: u16, volatile: bool) -> usize {
+        self.counts[usize::from(db)][usize::from(volatile)].load(Ordering::SeqCst).max(0) as usize
+    }
+
+    /// Returns `true` if a count that has just been read may be ahead of that of another database.
+    pub fn is_changing(&self) -> bool {
+        self.changing.load(Ordering::SeqCst) > 0
+    }
+
+    /// Returns the shards that may have keys of a database.
+    #[inline]
+    pub fn occupied(&self, db: u16) -> &ShardHints {
+        &self.occupied[usize::from(db % DB_CLASSES)]
+    }
+
+    /// Commits the changes of this thread. Their keys must still be latched or locked.
+    #[inline]
+    pub fn publish(&self) {
+        if UNPUBLISHED.with_borrow(|it| it.delta != [0; 2] || !it.others.is_empty()) {
+            self.publish_changes();
+        }
+    }
+
+    fn publish_changes(&self) {
+        let add = |(db, delta): (u16, [i64; 2])| {
+            for (count, delta) in self.counts[usize::from(db)].iter().zip(delta) {
+                if delta != 0 {
+                    count.fetch_add(delta, Ordering::SeqCst);
+                }
+            }
+        };
+        UNPUBLISHED.with_borrow_mut(|changes| {
+            let last = (changes.db, std::mem::take(&mut changes.delta));
+            if changes.others.is_empty() {
+                return add(last);
+            }
+            self.changing.fetch_add(1, Ordering::SeqCst);
+            std::mem::take(&mut changes.others).into_iter().chain([last]).for_each(add);
+            self.changing.fetch_sub(1, Ordering::SeqCst);
+        });
+    }
+
+    /// Records a change to the counts of a database in a latched shard.
+    #[inline]
+    pub(super) fn record(&self, shard: usize, db: u16, delta: [i64; 2]) {
+        if delta[0] > 0 {
+            self.occupied(db).insert(shard);
+        }
+        UNPUBLISHED.with_borrow_mut(|changes| changes.add(db, delta));
+    }
+}
+
+impl ShardHints {
+    #[inline]
+    pub fn insert(&self, shard: usize) {
+        // Most calls only read the shared cache line.
+        if self.0[shard / 64].load(Ordering::Relaxed) >> (shard % 64) & 1 == 0 {
+            self.0[shard / 64].fetch_or(1 << (shard % 64), Ordering::Relaxed);
+        }
+    }
+
+    pub fn remove(&self, shard: usize) {
+        self.0[shard / 64].fetch_and(!(1 << (shard % 64)), Ordering::Relaxed);
+    }
+
+    pub fn load(&self) -> ShardSet {
+        ShardSet::from_words(self.0.each_ref().map(|word| word.load(Ordering::Relaxed)))
+    }
+
+    /// Returns the first shard from `start` on.
+    pub fn next(&self, start: usize) -> Option<usize> {
+        (start / 64..self.0.len()).find_map(|index| {
+            let mask = u64::MAX << start.saturating_sub(index * 64);
+            let word = self.0[index].load(Ordering::Relaxed) & mask;
+            (word != 0).then(|| index * 64 + word.trailing_zeros() as usize)
+        })
+    }
+}
+
+impl CountChanges {
+    const NONE: Self = Self { db: 0, delta: [0; 2], others: BTreeMap::new() };
+
+    /// Takes the changes away from this thread, so that other work does not commit them.
+    pub fn suspend() -> Self {
+        UNPUBLISHED.replace(Self::NONE)
+    }
+
+    /// Reverses [`CountChanges::suspend`].
+    pub fn resume(self) {
+        let other = UNPUBLISHED.replace(self);
+        for (db, delta) in other.others.into_iter().chain([(other.db, other.delta)]) {
+            UNPUBLISHED.with_borrow_mut(|changes| changes.add(db, delta));
+        }
+    }
+
+    #[inline]
+    fn add(&mut self, db: u16, delta: [i64; 2]) {
+        if db != self.db {
+            self.select(db);
+        }
+        self.delta = [self.delta[0] + delta[0], self.delta[1] + delta[1]];
+    }
+
+    #[cold]
+    fn select(&mut self, db: u16) {
+        if self.delta != [0; 2] {
+            self.others.insert(self.db, self.delta);
+        }
+        (self.db, self.delta) = (db, self.others.remove(&db).unwrap_or_default());
+    }
+}
+
+impl Keyspace<'_> {
+    /// Returns the shards that may have keys of a database.
+    pub fn occupied_shards(&self, db: u16) -> ShardSet {
+        self.store.totals.occupied(db).load()
+    }
+
+    /// Removes a latched shard from the occupied ones if it has no keys there. Deletions leave that
+    /// to the next reader, because a small database would otherwise change the set at every write.
+    pub fn forget_if_empty(&mut self, shard: usize, db: u16) {
+        let dbs = &mut self.shard_mut(shard).dbs;
+        if dbs.get(db).is_empty()
+            && dbs.iter().all(|(other, it)| other % DB_CLASSES != db % DB_CLASSES || it.is_empty())
+        {
+            dbs.free_unused();
+            self.store.totals.occupied(db).remove(shard);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suspended_changes_are_not_published() {
+        let totals = KeyTotals::new(3);
+        let counts = || [0, 1, 2].map(|db| totals.get(db, false));
+        [0, 2, 0].into_iter().for_each(|db| totals.record(0, db, [1, 0]));
+        let suspended = CountChanges::suspend();
+        totals.record(0, 1, [5, 0]);
+        totals.publish();
+        assert_eq!(counts(), [0, 5, 0]);
+        suspended.resume();
+        totals.publish();
+        assert_eq!(counts(), [2, 5, 1]);
+    }
+
+    #[test]
+    fn next_hint_is_found_from_every_start() {
+        let (hints, shards) = (ShardHints::default(), [0, 63, 64, 700, SHARDS_MAX - 1]);
+        shards.into_iter().for_each(|shard| hints.insert(shard));
+        assert!(hints.load().iter().eq(shards));
+        for start in 0..=SHARDS_MAX {
+            assert_eq!(hints.next(start), shards.into_iter().find(|shard| *shard >= start));
+        }
+    }
+}
