@@ -1,7 +1,7 @@
 //! A client connection: its socket, its client state and its input and output buffers.
 
 use std::collections::VecDeque;
-use std::io::{self, Read};
+use std::io::{self, IoSlice, Read, Write};
 use std::sync::atomic::Ordering;
 
 use rustix::buffer::spare_capacity;
@@ -233,6 +233,21 @@ impl Conn {
         Ok(())
     }
 
+    /// Like [`Conn::send`] for consecutive parts, with one system call.
+    pub(super) fn send_vectored(&mut self, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+        if let [only] = parts {
+            return self.send(only);
+        } else if matches!(self.socket, Socket::Tcp(_) | Socket::Unix(_)) {
+            if self.output.is_empty() && !self.is_held() {
+                // An error recurs below.
+                let sent = self.socket.write_vectored(parts).unwrap_or(0);
+                IoSlice::advance_slices(&mut parts, sent);
+            }
+            return parts.iter().try_for_each(|part| self.send(part));
+        }
+        self.send(&Vec::from_iter(parts.iter().map(|part| &**part)).concat())
+    }
+
     /// Queues push messages to be sent together with later ones, and sends the batch when it
     /// becomes full. An error means that the connection is lost.
     pub(super) fn queue_pushes(&mut self, bytes: &SharedBytes) -> io::Result<()> {
@@ -341,7 +356,9 @@ impl Conn {
     /// Appends input to the query buffer, to be parsed later.
     pub(super) fn buffer_query(&mut self, bytes: &[u8]) {
         if self.query_buffer.capacity() == 0 {
-            self.query_buffer.reserve_exact(bytes.len().max(QUERY_BUFFER_BYTES_MIN));
+            let needed = self.resume.as_ref().map_or(0, |it| it.bytes_needed());
+            let needed = if needed < LONG_BYTES { needed.max(bytes.len()) } else { bytes.len() };
+            self.query_buffer.reserve_exact(needed.max(QUERY_BUFFER_BYTES_MIN));
         }
         self.query_buffer.extend_from_slice(bytes);
     }

@@ -10,7 +10,10 @@ use std::sync::Arc;
 use crate::sys::size_class;
 use crate::sys::{TemporaryMemory, lazy_free};
 
-/// Minimum length in bytes from which a string is shared instead of copied.
+/// Minimum length in bytes from which a stored string is shared with replies instead of copied.
+pub const SHARED_BYTES_MIN: usize = 16 * 1024;
+
+/// Minimum length in bytes from which data is never copied if it can be shared.
 pub const LONG_BYTES: usize = 256 * 1024;
 
 /// A slice of a reference-counted, copy-on-write buffer.
@@ -51,11 +54,13 @@ impl SharedBytes {
 
     /// Returns a shared handle to `bytes` if they lie within this slice and cover more than half of
     /// the buffer. A smaller slice is not shared, because it would keep the whole buffer alive.
+    /// Below [`LONG_BYTES`], the buffer must take no more memory than a copy.
     pub fn try_share(&self, bytes: &[u8]) -> Option<Self> {
         let start = bytes.as_ptr().addr().checked_sub(self.as_ptr().addr())?;
         let is_inside = start + bytes.len() <= self.len();
         let is_most_of_buffer = bytes.len() > self.buffer.0.capacity() / 2;
-        (is_inside && is_most_of_buffer).then(|| self.slice(start..start + bytes.len()))
+        let is_wasteful = bytes.len() < LONG_BYTES && self.heap_bytes() > size_class(bytes.len());
+        (is_inside && is_most_of_buffer && !is_wasteful).then(|| self.slice(start..start + bytes.len()))
     }
 
     /// Returns the whole buffer if this is the only handle to it.
@@ -70,6 +75,19 @@ impl SharedBytes {
         let (bytes, start) = self.make_unique();
         write_at(bytes, start + at, patch);
         self.end = bytes.len();
+    }
+
+    /// Replaces the contents if no other handle exists, and a new buffer would have the same size.
+    /// Returns `true` if it did.
+    pub fn try_overwrite(&mut self, bytes: &[u8]) -> bool {
+        let fits = self.heap_bytes() == size_class(bytes.len());
+        let Some(Buffer(buffer, _)) = Arc::get_mut(&mut self.buffer).filter(|_| fits) else {
+            return false;
+        };
+        buffer.clear();
+        write_at(buffer, 0, bytes);
+        (self.start, self.end) = (0, bytes.len());
+        true
     }
 
     /// Returns the bytes for modification. Copies them first if the buffer is shared.

@@ -1,16 +1,21 @@
 //! Sends the replies of a round, which share one output buffer, to their connections.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
+use smallvec::SmallVec;
 use tsubame_base::protocol::SharedPart;
+use tsubame_base::shared_bytes::LONG_BYTES;
 
 use super::{ConnOutcome, OUT_BYTES_SOFT_MAX, Round};
 use crate::dispatch::Executor;
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
 use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
+
+/// The number of buffers after which replies with shared parts are passed to the socket.
+const SLICES_MAX: usize = 31;
 
 impl Round {
     /// Sends the replies of the pipelines before `end`, after writing their changes to the AOF.
@@ -100,7 +105,8 @@ impl Round {
 
     /// Returns `true` if the replies so far are small enough to wait for more.
     pub(super) fn can_buffer_more(&self) -> bool {
-        self.out.len() <= OUT_BYTES_SOFT_MAX && self.shared.is_empty()
+        let shared_bytes: usize = self.shared.iter().map(|part| part.bytes.len()).sum();
+        self.out.len() + shared_bytes <= OUT_BYTES_SOFT_MAX
     }
 
     /// Returns the range of a pipeline's replies in the output.
@@ -185,12 +191,30 @@ impl ConnReplies<'_> {
     }
 
     fn send(&self, conn: &mut Conn) -> io::Result<()> {
-        let mut from = self.range.start;
+        match self.shared {
+            [] => conn.send(&self.out[self.range.clone()]),
+            _ => self.send_parts(conn),
+        }
+    }
+
+    #[inline(never)]
+    fn send_parts(&self, conn: &mut Conn) -> io::Result<()> {
+        let (mut from, mut slices) = (self.range.start, SmallVec::<[_; SLICES_MAX + 1]>::new());
         for part in self.parts() {
-            conn.send(&self.out[from..part.at])?;
-            conn.send_shared(part.bytes.clone())?;
+            slices.push(IoSlice::new(&self.out[from..part.at]));
+            // In the output queue, the bytes between two shared parts take a whole chunk.
+            let is_queued = part.bytes.len() >= LONG_BYTES || from == part.at;
+            slices.extend((!is_queued).then(|| IoSlice::new(&part.bytes)));
+            if is_queued || slices.len() >= SLICES_MAX {
+                conn.send_vectored(&mut slices)?;
+                slices.clear();
+            }
+            if is_queued {
+                conn.send_shared(part.bytes.clone())?;
+            }
             from = part.at;
         }
-        conn.send(&self.out[from..self.range.end])
+        slices.push(IoSlice::new(&self.out[from..self.range.end]));
+        conn.send_vectored(&mut slices)
     }
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, ParseStatus, ProtocolError, RequestLimits, parse_request};
-use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
+use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::write_command;
 
@@ -15,6 +15,9 @@ use super::{INPUT_BYTES_MAX, Pipeline, Request, Round};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
 use crate::server::command::{Command, CommandTable, Flags, WaitReason};
+
+/// The value of a request of this size may take over the query buffer.
+const LARGE_REQUEST_BYTES: usize = 64 * 1024;
 
 impl Round {
     /// Returns how many more bytes of input the round can take.
@@ -118,7 +121,7 @@ impl Round {
                             start: at as u32,
                             command,
                             slot: key.map(|at| key_slot(args.at(at))),
-                            is_large: pos - at >= LONG_BYTES,
+                            is_large: pos - at >= LARGE_REQUEST_BYTES,
                             is_fenced: false,
 is_declined: false,
                         });

@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinHandle;
-use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_cluster::SLOTS;
 use tsubame_storage::aof::commands::{PartWriter, frame_string, write_entry};
@@ -302,7 +302,7 @@ impl EntrySink for Copier {
             _ = self.queue.sender.send(BatchEvent::IdmpStream);
         }
         match entry.obj() {
-            Some(Obj::Long(value)) => {
+            Some(Obj::Long(value)) if value.len() >= LONG_BYTES => {
                 let mut bytes = Vec::new();
                 let at = frame_string(&mut bytes, entry, value.len());
                 let shared = Some((at, SharedBytes::clone(value)));

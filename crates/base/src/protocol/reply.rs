@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use super::escape::unescape;
-use crate::shared_bytes::{LONG_BYTES, SharedBytes};
+use crate::shared_bytes::{LONG_BYTES, SHARED_BYTES_MIN, SharedBytes};
 
 /// The protocol version of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -151,7 +151,7 @@ impl<'a> Reply<'a> {
 
     /// Writes a bulk string, without copying it if it is long and the output supports sharing.
     pub fn shared_bulk(&mut self, bytes: &SharedBytes) {
-        if self.shared.is_none() || bytes.len() < LONG_BYTES {
+        if self.shared.is_none() || bytes.len() < SHARED_BYTES_MIN {
             return self.bulk(bytes);
         }
         self.header(b'$', bytes.len());

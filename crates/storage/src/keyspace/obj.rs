@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use super::value::{digest_list, digest_stream};
-use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
+use tsubame_base::shared_bytes::{SHARED_BYTES_MIN, SharedBytes};
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 use tsubame_types::hash::Hash;
 use tsubame_types::list::List;
@@ -96,7 +96,7 @@ macro_rules! dispatch {
 impl Obj {
     /// Creates a string value, choosing the representation by length.
     pub fn text(bytes: Vec<u8>) -> Self {
-        if bytes.len() < LONG_BYTES { Self::Raw(bytes) } else { Self::Long(Box::new(bytes.into())) }
+        if bytes.len() < SHARED_BYTES_MIN { Self::Raw(bytes) } else { Self::Long(Box::new(bytes.into())) }
     }
 
     /// Creates a value without contents, which represents a detached value of the given type.

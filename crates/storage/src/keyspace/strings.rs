@@ -3,7 +3,7 @@
 use std::iter;
 use std::ops::Range;
 
-use tsubame_base::shared_bytes::LONG_BYTES;
+use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_types::hash::Ttl;
 
 use super::entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
@@ -41,8 +41,8 @@ impl Keyspace<'_> {
     /// Sets a key to a string, replacing a value of any type.
     #[inline]
     pub fn set_string(&mut self, key: &Key<'_>, value: &[u8], ttl: Ttl) {
-        if value.len() >= LONG_BYTES {
-            return self.set_long(key, value, ttl);
+        if let Some(shared) = self.request.and_then(|request| request.try_share(value)) {
+            return self.set_shared(key, shared, ttl);
         }
         let is_text = self.is_script;
         let new_entry = |old_expiry| match is_text {
@@ -65,15 +65,10 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Stores a long string. A value that makes up most of its request shares the request buffer
-    /// instead of being copied.
+    /// Stores a string that shares the buffer of its request.
     #[cold]
-    fn set_long(&mut self, key: &Key<'_>, value: &[u8], ttl: Ttl) {
-        let obj = match self.request.and_then(|request| request.try_share(value)) {
-            Some(shared) => Obj::Long(Box::new(shared)),
-            None => Obj::text(value.to_vec()),
-        };
-        let mut obj = Some(obj);
+    fn set_shared(&mut self, key: &Key<'_>, value: SharedBytes, ttl: Ttl) {
+        let mut obj = Some(Obj::Long(Box::new(value)));
         let found = self.modify_entry(key, |entry| {
             let is_string = matches!(entry.kind(), ObjType::String);
             if let Some(obj) = obj.take_if(|_| is_string) {

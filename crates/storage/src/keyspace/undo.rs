@@ -392,7 +392,7 @@ mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
     use proptest::sample::select;
-    use tsubame_base::shared_bytes::LONG_BYTES;
+    use tsubame_base::shared_bytes::SHARED_BYTES_MIN;
     use tsubame_config::Config;
     use tsubame_types::hash::{Hash, HashLimits, Ttl};
     use tsubame_types::list::{End, List, NodeLimit};
@@ -420,7 +420,7 @@ mod tests {
     }
 
     fn write() -> impl Strategy<Value = Op> {
-        let at = prop_oneof![0..3 * COPIED_BYTES_MAX, LONG_BYTES - 3000..LONG_BYTES + 3000];
+        let at = prop_oneof![0..3 * COPIED_BYTES_MAX, SHARED_BYTES_MIN - 3000..SHARED_BYTES_MIN + 3000];
         (at, 1..3000usize, any::<u8>()).prop_map(|(at, len, byte)| Op::Write { at, len, byte })
     }
 

@@ -47,7 +47,7 @@ use std::mem::{self};
 use std::ptr::{self, NonNull};
 
 use tsubame_base::protocol::parse_i64;
-use tsubame_base::shared_bytes::{LONG_BYTES, write_at};
+use tsubame_base::shared_bytes::{SHARED_BYTES_MIN, write_at};
 use tsubame_base::sys::defrag::Defrag;
 use tsubame_base::sys::size_class;
 use tsubame_types::snapshot::IncrementalSnapshot;
@@ -495,13 +495,19 @@ impl Entry {
         }
         match self.obj_mut() {
             Some(Obj::Raw(old))
-                if value.len() < LONG_BYTES
+                if value.len() < SHARED_BYTES_MIN
                     && size_class(old.capacity()) == size_class(value.len()) =>
             {
                 // Reuse the buffer: a new allocation would have the same size class.
                 old.clear();
                 old.reserve_exact(value.len());
                 old.extend_from_slice(value);
+                self.set_flags(self.flags() & !RAW_ENCODING);
+            }
+            Some(Obj::Long(old)) if value.len() >= SHARED_BYTES_MIN => {
+                if !old.try_overwrite(value) {
+                    **old = value.to_vec().into();
+                }
                 self.set_flags(self.flags() & !RAW_ENCODING);
             }
             _ => self.set_obj(Obj::text(value.to_vec())),
@@ -562,7 +568,7 @@ impl Entry {
     /// Truncates the string to `len` bytes, which must not exceed its length.
     pub(super) fn truncate(&mut self, len: usize) {
         match self.obj_mut() {
-            Some(Obj::Long(bytes)) if len >= LONG_BYTES => **bytes = bytes.slice(0..len),
+            Some(Obj::Long(bytes)) if len >= SHARED_BYTES_MIN => **bytes = bytes.slice(0..len),
             _ => self.modify_buffer(|bytes| bytes.truncate(len)),
         }
     }
@@ -574,7 +580,7 @@ impl Entry {
         let result = match self.obj_mut() {
             Some(Obj::Raw(bytes)) => {
                 let result = modify(bytes);
-                if bytes.len() >= LONG_BYTES {
+                if bytes.len() >= SHARED_BYTES_MIN {
                     let bytes = mem::take(bytes);
                     self.set_obj(Obj::text(bytes));
                 }
