@@ -154,6 +154,10 @@ fn hot_commands_do_not_allocate() {
     let get = encode_request(&["GET", "key:000000000001"]);
     let incr = encode_request(&["INCR", "ctr:000000000001"]);
     let set_long = encode_request(&["SET", "long:000000000001", &"v".repeat(200)]);
+    let transaction =
+        [encode_request(&["MULTI"]), set.clone(), incr.clone(), encode_request(&["EXEC"])].concat();
+    let get_shared = encode_request(&["GET", "shared"]);
+    exchange(&mut stream, &encode_request(&["SET", "shared", &"v".repeat(20_000)]), 5, 1);
     exchange(&mut stream, &set, 5, 1);
     // The counter is large enough that its number of digits, and so the reply length, stays
     // constant.
@@ -164,7 +168,11 @@ fn hot_commands_do_not_allocate() {
             ("SET of an existing key", &set, 5),
             ("SET over an out-of-line value", &set_long, 5),
             ("INCR", &incr, 13),
+            ("A pipelined transaction", &transaction, 45),
+            ("GET of a shared value", &get_shared, 20_010),
         ] {
+            // Replies that exceed the socket's buffer would be queued.
+            let depth = depth.min(64_000 / reply_bytes);
             let batch = command.repeat(depth);
             // Warm up, so that the buffers reach their final size.
             exchange(&mut stream, &batch, reply_bytes * depth, 50);

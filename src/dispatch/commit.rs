@@ -178,10 +178,10 @@ impl Executor {
             self.effects.flushed.drain(..).partition(|flushed| flushed.counts_in_stats);
         for (flushed, is_reported) in [(reported, true), (unreported, false)] {
             let keys = flushed.iter().map(|flushed| flushed.tables.len()).sum();
-            let effort = || {
-                flushed.iter().try_fold(0, |sum, it| it.tables.free_effort()?.checked_add(sum))
-            };
-            let is_small = keys <= FREE_EFFORT_MAX && effort().is_some_and(|it| it <= FREE_EFFORT_MAX);
+            let effort =
+                || flushed.iter().try_fold(0, |sum, it| it.tables.free_effort()?.checked_add(sum));
+            let is_small =
+                keys <= FREE_EFFORT_MAX && effort().is_some_and(|it| it <= FREE_EFFORT_MAX);
             if !flushed.is_empty() && (is_reported || !is_small) {
                 self.server.memory.lazy_free.free(flushed, keys, is_reported);
             }

@@ -149,6 +149,7 @@ impl Executor {
     pub(super) fn split_off(&mut self) -> Box<Executor> {
         let mut next = Box::new(Self::new(self.worker_id, Arc::clone(&self.server)));
         (next.eviction, next.cron) = (take(&mut self.eviction), take(&mut self.cron));
+        next.effects.needs_acks = take(&mut self.effects.needs_acks);
         next.log = LogState { reply_hold_offset: 0, ..self.log };
         (self.log.has_unpublished_writes, self.log.needs_aof_write) = (false, false);
         if next.eviction.pressure.refuses_writes() {

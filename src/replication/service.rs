@@ -10,9 +10,8 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::{self, AbortHandle};
 use tokio::time::{MissedTickBehavior, interval, timeout};
-use tsubame_base::sys::{monotonic_ms, unix_ms};
+use tsubame_base::sys::monotonic_ms;
 use tsubame_config::ClientClass;
-use tsubame_storage::oplog::write_command;
 
 use super::failover::FailoverDecision;
 use super::snapshots::SnapshotScheduler;
@@ -24,7 +23,7 @@ use crate::replication::failover::{fail_over_to, failover_decision, set_failover
 use crate::replication::role::free_backlog;
 use crate::server::command::{CommandError, Completion, WaitTarget};
 use crate::server::replication::{Replica, ReplicaState, ServiceRequest};
-use crate::server::{PausePurpose, RejectReason, Server};
+use crate::server::{RejectReason, Server};
 
 const CRON_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -131,11 +130,11 @@ impl ReplicationService {
                     }
                     Some(ServiceRequest::PrimaryChanged) => self.restart_primary_link(),
                     Some(ServiceRequest::ForceFailover(node)) => {
-                        self.broadcast(&["CLUSTER", "FAILOVER", "FORCE", "REPLICAID", &node.to_string()]);
+                        self.server.broadcast_to_replicas(&["CLUSTER", "FAILOVER", "FORCE", "REPLICAID", &node.to_string()]);
                     }
-                    Some(ServiceRequest::GetAck) => self.request_acks(),
+                    Some(ServiceRequest::GetAck) => self.server.send_getack(),
                     Some(ServiceRequest::WaitForReplicas(goal, time_limit, completion)) => {
-                        self.request_acks();
+                        self.server.send_getack();
                         tokio::spawn(wait_for_replicas(self.server.clone(), goal, time_limit, completion));
                     }
                     Some(ServiceRequest::Stop) | None => break,
@@ -168,29 +167,6 @@ impl ReplicationService {
         if let Some((host, port)) = target {
             let link = primary_link::run(self.server.clone(), generation, host, port);
             self.primary_link = Some(tokio::spawn(link).abort_handle());
-        }
-    }
-
-    /// Sends REPLCONF GETACK, unless the log must not grow: during the final save, or while a
-    /// cluster replica waits for an exact offset to take over. Replicas acknowledge once per second
-    /// anyway.
-    fn request_acks(&self) {
-        let Server { pause, cluster, .. } = &*self.server;
-        let is_failing_over =
-            cluster.is_some() && pause.is_active_for(PausePurpose::Failover, unix_ms());
-        if !is_failing_over && pause.purpose() != Some(PausePurpose::SaveOrLoad) {
-            self.broadcast(&["REPLCONF", "GETACK", "*"]);
-        }
-    }
-
-    /// Appends a control command to the replication stream. Does nothing on a replica, which only
-    /// forwards its primary's stream.
-    fn broadcast(&self, args: &[&str]) {
-        if !self.server.replication.is_replica() && !self.feeds.is_empty() {
-            let mut bytes = Vec::new();
-            write_command(&mut bytes, args.iter().map(|arg| arg.as_bytes()));
-            self.server.engine.oplog.append_raw(&bytes);
-            self.server.engine.oplog.wake_readers();
         }
     }
 
@@ -307,7 +283,7 @@ impl ReplicationService {
             || self.server.pause.purpose().is_some();
         if !is_silent && now_ms.saturating_sub(self.last_ping_ms) >= period_ms {
             self.last_ping_ms = now_ms;
-            self.broadcast(&["PING"]);
+            self.server.broadcast_to_replicas(&["PING"]);
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use super::info::{ClientFlags, ClientInfo};
+use super::info::ClientInfo;
 use super::port_memory::PortMemory;
 
 /// All clients in ID order, which is the order in which they connected.

@@ -60,7 +60,8 @@ impl SharedBytes {
         let is_inside = start + bytes.len() <= self.len();
         let is_most_of_buffer = bytes.len() > self.buffer.0.capacity() / 2;
         let is_wasteful = bytes.len() < LONG_BYTES && self.heap_bytes() > size_class(bytes.len());
-        (is_inside && is_most_of_buffer && !is_wasteful).then(|| self.slice(start..start + bytes.len()))
+        (is_inside && is_most_of_buffer && !is_wasteful)
+            .then(|| self.slice(start..start + bytes.len()))
     }
 
     /// Returns the whole buffer if this is the only handle to it.

@@ -415,7 +415,8 @@ fn visible_tables<'a>(
 /// Returns the visible tables of all shards. The caller must have locked all shards.
 fn all_visible_tables<'a>(ks: &'a Keyspace<'_>) -> impl Iterator<Item = &'a Table<Entry>> {
     let occupied = ks.store.totals.occupied(ks.db);
-    std::iter::successors(occupied.next(0), |shard| occupied.next(shard + 1)).flat_map(move |shard| visible_tables(ks, shard))
+    std::iter::successors(occupied.next(0), |shard| occupied.next(shard + 1))
+        .flat_map(move |shard| visible_tables(ks, shard))
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&KEYS, &RANDOMKEY, &SCAN];

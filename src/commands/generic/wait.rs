@@ -65,9 +65,7 @@ fn wait_for_acks(cx: &mut Cx<'_>, target: WaitTarget, deadline_ms: Option<u64>) 
     if target.is_reached(cx.server)? {
         target.write_reply(cx.server, &mut cx.reply);
     } else {
-        if target.replicas > 0 {
-            cx.server.replication.request_acks();
-        }
+        cx.ks.effects.needs_acks |= target.replicas > 0;
         cx.block([], BlockedKind::None, deadline_ms, TimeoutReply::Progress(target));
     }
     Ok(())

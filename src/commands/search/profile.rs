@@ -44,7 +44,12 @@ type Kind = (&'static str, &'static str, (Handler, attempt::TimeoutFn), ParseFn)
 
 const KINDS: [Kind; 3] = [
     ("SEARCH", "ft.search", (query::search, query::timeout_ms), query::parse_query),
-    ("AGGREGATE", "ft.aggregate", (aggregate::aggregate, aggregate::timeout_ms), aggregate::parse_query),
+    (
+        "AGGREGATE",
+        "ft.aggregate",
+        (aggregate::aggregate, aggregate::timeout_ms),
+        aggregate::parse_query,
+    ),
     ("HYBRID", "ft.hybrid", (hybrid::hybrid, hybrid::timeout_ms), hybrid::parse_query),
 ];
 

@@ -58,7 +58,8 @@ pub(super) fn approximate_key_counts(cx: &mut ManualCx<'_>) -> Result<KeyCounts,
         counts.insert(db, KeyCount { keys, expires, ..KeyCount::default() });
     }
     let (mut samples, mut shards) = (KeyCounts::new(), ShardSet::EMPTY);
-    let mut unsampled = Vec::from_iter(counts.iter().filter(|it| needs_all_shards || it.1.expires > 0));
+    let mut unsampled =
+        Vec::from_iter(counts.iter().filter(|it| needs_all_shards || it.1.expires > 0));
     unsampled.iter().for_each(|(db, _)| shards.insert_all(&totals.occupied(**db).load()));
     let shards = shards.iter().filter(|it| has_hidden_slots || store.min_expiry(*it) < u64::MAX);
     for (visited, shard) in (1..).zip(shards) {
@@ -122,4 +123,3 @@ impl BlockingKeys {
         }
     }
 }
-

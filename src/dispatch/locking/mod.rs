@@ -98,6 +98,9 @@ impl Executor {
     /// Ends the batch, if any. Then publishes this executor's writes if that is due, and writes
     /// them to the AOF.
     pub fn leave_batch(&mut self) {
+        if take(&mut self.effects.needs_acks) {
+            self.server.send_getack();
+        }
         self.end_batch();
         if self.log.has_unpublished_writes
             && (self.server.engine.durable_offset.holds_replies()

@@ -185,7 +185,10 @@ pub(super) fn run_unless_modified<'a>(
     Ok(())
 }
 
-fn run_commands<'a>(exec: &mut Call<'_>, commands: impl Iterator<Item = NestedCommand<'a>> + Clone) -> Result<(), Stop> {
+fn run_commands<'a>(
+    exec: &mut Call<'_>,
+    commands: impl Iterator<Item = NestedCommand<'a>> + Clone,
+) -> Result<(), Stop> {
     // Look up all scripts now, because other clients can evict them from the cache. Under the
     // barrier they cannot, but the transaction itself can load and flush scripts.
     let may_share_keyspace = !exec.executor.effects.locks.covers_keyspace;

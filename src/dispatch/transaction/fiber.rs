@@ -12,8 +12,8 @@ use std::ptr::NonNull;
 
 use corosensei::stack::{DefaultStack, Stack};
 use corosensei::{Coroutine, CoroutineResult, Yielder};
-use tsubame_storage::keyspace::CountChanges;
 use tsubame_base::sys::{TemporaryMemory, fault_injection, os, temporary};
+use tsubame_storage::keyspace::CountChanges;
 
 use crate::dispatch::executor::Executor;
 use crate::server::command::{Stop, WaitReason};

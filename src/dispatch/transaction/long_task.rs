@@ -53,7 +53,7 @@ impl LongTask {
         executor.run_section(|executor| {
             (self.body)(executor);
             // Its creator may have published the counts of the first part of a transaction.
-            executor.log_changes();
+            executor.store().totals.publish();
             executor.unlock_owned_keys(false);
         });
         executor.flush_acl_log();

@@ -124,7 +124,8 @@ fn load_keys<'a>(
     keys.clear();
     for (command, args, slot) in commands {
         flags |= command.flags;
-        if let Some((bytes, slot)) = command.single_key(args.len()).map(|at| args.at(at)).zip(slot) {
+        if let Some((bytes, slot)) = command.single_key(args.len()).map(|at| args.at(at)).zip(slot)
+        {
             keys.push(KeyHint::new(&Key { bytes, hash: hash_bytes(bytes), slot }));
         } else {
             keys.extend(command.key_names(args).map(|key| KeyHint::new(&key)));

@@ -123,7 +123,7 @@ impl Round {
                             slot: key.map(|at| key_slot(args.at(at))),
                             is_large: pos - at >= LARGE_REQUEST_BYTES,
                             is_fenced: false,
-is_declined: false,
+                            is_declined: false,
                         });
                     }
                 }

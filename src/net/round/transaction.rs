@@ -4,10 +4,10 @@
 //! other clients. The request leaves the round with everything that it needs.
 
 use smallvec::SmallVec;
-use tsubame_types::table::hash_bytes;
 use tsubame_base::protocol::{Args, SharedPart, Span, parse_i64};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_storage::keyspace::{Key, KeyId, prefetch_keys};
+use tsubame_types::table::hash_bytes;
 
 use super::{
     ConnOutcome, OUT_BYTES_SOFT_MAX, REPLY_DELAY_US_MAX, Request, Round, VALUE_PREFETCH_DEPTH,
@@ -148,7 +148,10 @@ impl Round {
                     && keys.len() < keys.inline_size()
                     && keys.iter().rev().all(|(_, key)| key.slot != slot)
                 {
-                    keys.push((client.db, KeyId { hash: hash_bytes(self.args(request).at(at)), slot }));
+                    keys.push((
+                        client.db,
+                        KeyId { hash: hash_bytes(self.args(request).at(at)), slot },
+                    ));
                 }
             }
             prefetch(executor, keys);

@@ -4,9 +4,9 @@
 //! Such a command starts the work and stops with [`WaitReason::Completion`].
 //! When the work is done, the command is executed again and picks up the result.
 
-use std::time::{Duration, Instant};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use tsubame_base::shared_bytes::SharedBytes;
 

@@ -668,7 +668,7 @@ impl CommandSpec {
         is_bulk: false,
         subcommands: &[],
         runs_in_multi: false,
-starts_transaction: false,
+        starts_transaction: false,
         allowed_when_subscribed: false,
         replies_with_push: false,
         ends_pushes: When::Never,

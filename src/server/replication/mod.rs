@@ -1,6 +1,7 @@
 //! The replication state of the server: its role, its primary, its replicas and the history of its
 //! log. Commands and services read it here. The links that change it are in `crate::replication`.
 
+mod control;
 mod eligibility;
 mod failover;
 mod history;

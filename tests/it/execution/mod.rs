@@ -3,6 +3,7 @@
 pub(crate) mod blocked_clients;
 mod connection_migration;
 mod fairness;
+mod fast_paths;
 mod isolation;
 mod offloading;
 mod pubsub_delivery;

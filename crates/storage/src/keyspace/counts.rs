@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use super::totals::KeyTotals;
 use super::db::TableId;
+use super::totals::KeyTotals;
 
 /// Tables are summed in groups of this size, so that finding the n-th key of 1,024 tables takes
 /// at most 64 steps.
@@ -25,7 +25,10 @@ pub(super) struct ShardCount {
 }
 
 impl ShardCount {
-    pub(super) fn new(pending_total: Arc<AtomicI64>, totals: Option<(Arc<KeyTotals>, usize)>) -> Arc<Self> {
+    pub(super) fn new(
+        pending_total: Arc<AtomicI64>,
+        totals: Option<(Arc<KeyTotals>, usize)>,
+    ) -> Arc<Self> {
         Arc::new(Self { keys: Default::default(), pending_total, totals })
     }
 

@@ -7,11 +7,11 @@ use smallvec::SmallVec;
 use tsubame_base::shard::{SLOTS, ShardSet};
 use tsubame_types::table::Table;
 
-use super::totals::DB_CLASSES;
 use super::db::Db;
 use super::documents::{DatabaseReset, SEARCH_DB};
 use super::key::{Key, key_slot};
 use super::shard_data::ShardData;
+use super::totals::DB_CLASSES;
 use super::view::{FlushedTables, Keyspace};
 use super::watch::Presence;
 use crate::oplog::{ChangeScope, DROP_SLOT_MESSAGE};

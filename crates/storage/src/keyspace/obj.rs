@@ -96,7 +96,11 @@ macro_rules! dispatch {
 impl Obj {
     /// Creates a string value, choosing the representation by length.
     pub fn text(bytes: Vec<u8>) -> Self {
-        if bytes.len() < SHARED_BYTES_MIN { Self::Raw(bytes) } else { Self::Long(Box::new(bytes.into())) }
+        if bytes.len() < SHARED_BYTES_MIN {
+            Self::Raw(bytes)
+        } else {
+            Self::Long(Box::new(bytes.into()))
+        }
     }
 
     /// Creates a value without contents, which represents a detached value of the given type.

@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use tsubame_base::shard::{AtomicSlotSet, KeyspaceAccess, LockTable, Shards, shard_count};
 use tsubame_config::Config;
 
-use super::totals::KeyTotals;
 use super::compact::Compaction;
 use super::counts::ShardCount;
 use super::db::{Layout, TableId};
@@ -17,6 +16,7 @@ use super::locks::LockedCounts;
 use super::recent_expiries::RecentExpiries;
 use super::replica_keys::ReplicaKeys;
 use super::shard_data::ShardData;
+use super::totals::KeyTotals;
 use super::tracking::TrackingState;
 use crate::tier::Tier;
 

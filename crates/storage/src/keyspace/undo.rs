@@ -420,7 +420,8 @@ mod tests {
     }
 
     fn write() -> impl Strategy<Value = Op> {
-        let at = prop_oneof![0..3 * COPIED_BYTES_MAX, SHARED_BYTES_MIN - 3000..SHARED_BYTES_MIN + 3000];
+        let at =
+            prop_oneof![0..3 * COPIED_BYTES_MAX, SHARED_BYTES_MIN - 3000..SHARED_BYTES_MIN + 3000];
         (at, 1..3000usize, any::<u8>()).prop_map(|(at, len, byte)| Op::Write { at, len, byte })
     }
 

@@ -65,6 +65,8 @@ pub struct Effects {
     pub undo: UndoState,
     /// Commands to append to the oplog.
     pub log: PendingWrites,
+    /// A client waits for the replicas. They are asked for their offsets once, when the batch ends.
+    pub needs_acks: bool,
     /// The keys and locks of the running command or transaction.
     pub locks: LockSet,
     pub cold_values: LoadedValues,
@@ -98,6 +100,7 @@ impl Effects {
     /// Checks all buffers for excess capacity.
     pub fn check_capacity(&mut self, check: &mut CapacityCheck) {
         let Self {
+            needs_acks: _,
             ready,
             events,
             garbage,

@@ -12,7 +12,9 @@ use std::fmt::{Display, Write as _};
 pub(super) use memory::OplogMemory;
 
 use self::key_sizes::KeySizes;
-use super::counts::{BlockingKeys, KeyCounts, add_shard_counts, approximate_key_counts, count_blocking_keys};
+use super::counts::{
+    BlockingKeys, KeyCounts, add_shard_counts, approximate_key_counts, count_blocking_keys,
+};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run,
     WhileBusy,

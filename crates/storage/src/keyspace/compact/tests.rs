@@ -235,3 +235,38 @@ fn random_bytes_are_neither_sampled_nor_compressed() {
         assert_eq!(entry.pending_bytes(), record(0, 0).len());
     }
 }
+
+#[test]
+fn increment_of_an_idle_hash_equals_that_of_an_expanded_one() {
+    let limits = Limits::from_config(&Config::default()).hash;
+    let new_hash = |n| hash_entry(&format!("idle:{n}"), &["first name", "last name"]);
+    // The first hashes create the templates.
+    let mut entries = Vec::from_iter((0..20).map(new_hash));
+    let mut model = new_hash(0);
+    let steps = [("hits", 1, 1), ("7", -9, -9), ("hits", 1 << 40, (1 << 40) + 1), ("7", 9, 0)];
+    for (second, (name, increment, sum)) in (1..).zip(steps) {
+        let (name, mut result) = (name.as_bytes(), None);
+        let set = |entry: &mut Entry| {
+            let hash = entry.hash_mut().expect("a hash");
+            hash.set(name, i64::to_string(&sum).as_bytes(), Ttl::Keep, &limits, 0);
+        };
+        set(&mut model);
+        for entry in &mut entries {
+            entry.compact_collection(Occasion::Idle);
+            result = entry.increment_compact_field((name, increment), &limits, second * 1000);
+            if result.is_none() {
+                set(entry);
+            }
+            assert_eq!(payload(entry), payload(&model));
+        }
+        assert_eq!(result, Some(sum));
+    }
+    // A hot hash, a text, an overflow and a long name need the general path.
+    let (entry, long) = (&mut entries[19], "x".repeat(65));
+    let declined = [("hits", 1), ("last name", 1), ("hits", i64::MAX), (&long, 1)];
+    for (second, (name, increment)) in (4..).zip(declined) {
+        let field = (name.as_bytes(), increment);
+        assert_eq!(entry.increment_compact_field(field, &limits, second * 1000), None, "{name}");
+        assert!(entry.is_compact() && payload(entry) == payload(&model));
+    }
+}

@@ -1,0 +1,30 @@
+//! Control commands that a primary adds to its replication stream.
+
+use tsubame_base::sys::unix_ms;
+use tsubame_storage::oplog::write_command;
+
+use crate::server::{PausePurpose, Server};
+
+impl Server {
+    /// Sends REPLCONF GETACK, unless the log must not grow: during the final save, or while a
+    /// cluster replica waits for an exact offset to take over. Replicas acknowledge once per second
+    /// anyway.
+    pub fn send_getack(&self) {
+        let is_failing_over =
+            self.cluster.is_some() && self.pause.is_active_for(PausePurpose::Failover, unix_ms());
+        if !is_failing_over && self.pause.purpose() != Some(PausePurpose::SaveOrLoad) {
+            self.broadcast_to_replicas(&["REPLCONF", "GETACK", "*"]);
+        }
+    }
+
+    /// Appends a command to the stream, and publishes the log. Does nothing on a replica, which
+    /// only forwards its primary's stream.
+    pub fn broadcast_to_replicas(&self, args: &[&str]) {
+        if !self.replication.is_replica() && !self.replication.replicas.lock().is_empty() {
+            let mut bytes = Vec::new();
+            write_command(&mut bytes, args.iter().map(|arg| arg.as_bytes()));
+            self.engine.oplog.append_raw(&bytes);
+            self.services.log_sink.publish(self);
+        }
+    }
+}
