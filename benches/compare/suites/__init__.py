@@ -1,11 +1,12 @@
 """The suites, in the order of the report."""
 
-from . import (bullmq, cache, closed_loop, cluster, importing, json, latency, memory,
+from . import (breadth, bullmq, cache, closed_loop, cluster, importing, json, latency, memory,
                probabilistic, search, search_shapes, sentinel, strong, tiered, time_series,
                vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
+    "breadth": breadth.SUITE,
     "applications": closed_loop.APPLICATIONS,
     "threads": closed_loop.THREADS,
     "io-threads": closed_loop.IO_THREADS,

@@ -84,8 +84,8 @@ def run_io_threads(session: Session) -> None:
 
 COMMANDS = Suite(
     "Commands",
-    "Single commands on uniformly random keys. `GET`, `SET` and `MGET` use one million existing "
-    "keys with 32-byte values, unless the name gives a size. `ZADD` uses one sorted set. "
+    "Single commands on uniformly random keys. `GET` and `SET` use one million existing "
+    "keys with 32-byte values. `ZADD` uses one sorted set. "
     "`HSET`, `LPUSH` and `SADD` start each round without keys. In runs before 2026-12-28, they "
     "kept the keys of earlier rounds.",
     lambda session: run_workloads(session, session.products, workloads.COMMANDS))
@@ -94,7 +94,7 @@ APPLICATIONS = Suite(
     "Default threads: hot keys and scripts",
     "Workloads that resemble those of applications. Many of them contend for a few keys. The "
     "scripts are in [workloads.py](../benches/compare/workloads.py). The lock release script finds "
-    "no lock, and `PUBLISH` has no subscribers.",
+    "no lock.",
     lambda session: run_workloads(session, session.products, workloads.APPLICATIONS))
 
 THREADS = Suite(

@@ -17,6 +17,10 @@ CELLS = [
     ("GET and SET, Zipf", 20_000, ("--distribution", "zipf")),
     ("Job queue script", 5_000, ("--command", "EVALSHA DIGEST " + " ".join(
         f"'{arg}'" for arg in workloads.JOB_QUEUE_ARGS))),
+    ("SET while keys expire", 20_000, ("--command", "SET e:{0..9999999} {value} PX 500")),
+    ("SET while keys are evicted", 20_000, ("--command", "SET n:{0..9999999} {value}")),
+    ("SET while values are compressed", 10_000,
+     ("--command", f"SET r:{{0..9999999}} '{workloads.JOB}{{0..9999999}}'")),
 ]
 
 
@@ -48,6 +52,10 @@ def run_cell(session: Session, cell: str, rate: int, options: tuple) -> None:
         for server in servers:
             server.connection.call("SCRIPT", "LOAD", workloads.JOB_QUEUE)
             send_load(server, SECONDS / 10, "--fill")
+            if "evicted" in cell:
+                used = server.connection.info("INFO", "memory")["used_memory"]
+                server.connection.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru",
+                                       "maxmemory", used)
         session.alternate(cell, servers, measure)
 
 
