@@ -119,9 +119,10 @@ fn min_latency(client: &mut Client, line: &str) -> Duration {
 fn info_and_flushall_do_not_scan_shards_needlessly() {
     let server = Server::start(&["--threads", "2"]);
     let client = &mut server.client();
-    let [clients, keyspace] =
-        ["INFO clients", "INFO keyspace"].map(|line| min_latency(client, line));
-    assert!(clients < keyspace, "{clients:?} {keyspace:?}");
+    // The last command visits every shard.
+    let [clients, keyspace, scan] =
+        ["INFO clients", "INFO keyspace", "MEMORY STATS"].map(|line| min_latency(client, line));
+    assert!(clients.max(keyspace) < scan, "{clients:?} {keyspace:?} {scan:?}");
     let [all, one] = ["FLUSHALL", "FLUSHDB"].map(|line| min_latency(client, line));
     assert!(all < 5 * one, "{all:?} {one:?}");
 }

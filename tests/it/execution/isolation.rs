@@ -56,7 +56,18 @@ fn check_query_waits_for_writes(query: &str, expected: &str) {
 
 #[test]
 fn info_keyspace_does_not_see_a_partial_script() {
-    check_query_waits_for_writes("INFO keyspace", "db0:keys=1,expires=1,");
+    with_servers(&[], |server| {
+        for form in [Form::Eval, Form::Exec, Form::Function] {
+            flush(server);
+            let before = "redis.call('set', 'x', 1)";
+            let after = "redis.call('del', 'x') redis.call('set', 'y', 1, 'ex', 9000)";
+            let mut holder = Holder::start(server, form, &["x", "y"], before, after);
+            let keyspace = || server.client().call(&["INFO", "keyspace"]).to_string();
+            assert_eq!(keyspace(), r##""# Keyspace\r\n""##, "{form:?}");
+            assert_eq!(holder.release(), "$-1");
+            assert!(keyspace().contains("db0:keys=1,expires=1,"), "{form:?}");
+        }
+    });
 }
 
 #[test]

@@ -222,9 +222,10 @@ fn the_buffers_of_a_stalled_sync_evict_no_keys() {
     let fill = "for n = 1, 8000 do redis.call('SETRANGE', n, 4999, 'x') end";
     client.call(&["EVAL", fill, "0"]);
     let maxmemory = info_number(client, "used_memory") + (10 << 20);
-    assert_replies(client, &[(&format!("CONFIG SET maxmemory {maxmemory}"), "+OK")]);
+    // The buffers would be smaller if the limit were already set.
     let _replica = FakeReplica::stalled(&primary);
     wait_until("the buffers fill", || info_number(client, "used_memory") > maxmemory + (4 << 20));
+    assert_replies(client, &[(&format!("CONFIG SET maxmemory {maxmemory}"), "+OK")]);
     assert_replies(client, &[("SET a 1", "+OK")]);
     assert_eq!(info_number(client, "evicted_keys"), 0);
 }

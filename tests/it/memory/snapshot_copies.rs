@@ -64,8 +64,11 @@ fn overwriting_a_large_value_of_any_type_evicts_nothing() {
         wait_until("only copies are excluded", || counted_memory(client) > max - 3 * MB);
     };
     for kind in kinds {
+        // The queue would be smaller with the limit.
+        call(client, "CONFIG SET maxmemory 0");
         let replica = start_stalled_sync(&server);
         wait_until("the queue is full", || info(client, "mem_not_counted_for_evict") > 20 * MB);
+        call(client, &format!("CONFIG SET maxmemory {max}"));
         wait_until_exact(client);
         run_all(client, (0..4).flat_map(|n| writes(kind, &format!("{kind}{n}"), 2)));
         wait_until_exact(client);

@@ -169,7 +169,7 @@ fn scan_waits_in_line_for_a_locked_key_while_other_indexes_advance() {
     let server = start(&["--busy-reply-threshold", "600000"]);
     let client = &mut server.client();
     fill(client, 3000);
-    run(client, &["FT.CREATE other PREFIX 1 o: SCHEMA g TAG", CREATE, "HSET spare g x"]);
+    run(client, &["FT.CREATE other PREFIX 1 o: SCHEMA g TAG", CREATE, "HSET o:1 g x"]);
     assert_eq!(count(client, "*"), 3000);
     // A change of the catalog waits for all transactions, so the key is locked after it.
     let mut holder = Holder::connect(&server);
@@ -181,7 +181,9 @@ fn scan_waits_in_line_for_a_locked_key_while_other_indexes_advance() {
     wait_until("the scan stalls for three passes", || {
         let size = info(client, "search", "search_used_memory_indexes");
         // This leaves the number of keys unchanged, on which the progress depends.
-        run(client, &[["RENAME spare o:1", "RENAME o:1 spare"][progress.len() % 2]]);
+        // No write reverses an earlier one, which the same pass might index.
+        let tags = (0..100 * (progress.len() + 1)).map(|tag| format!("t{tag},"));
+        run(client, &[&format!("HSET o:1 g {}", String::from_iter(tags))]);
         wait_until("a pass ends", || info(client, "search", "search_used_memory_indexes") != size);
         progress.push(index_info(client, "percent_indexed"));
         matches!(&progress[..], [.., a, b, c, d] if a == b && b == c && c == d)
