@@ -61,5 +61,5 @@ pub use transaction::fiber::{
     Suspension, TimeSlice,
 };
 pub use transaction::long_task::LongTask;
-pub use transaction::offload::{Pool, spawn_on_pool};
+pub use transaction::offload::{Pool, spawn_on_pool, spawn_unless_claimed};
 pub use transaction::pipelined::{can_run_pipelined, is_pipelinable, run_pipelined};

@@ -134,7 +134,9 @@ impl tsubame_consensus::Host for Host {
 
     fn awaited_offset(&self) -> Option<u64> {
         let replication = &self.server.replication;
-        let is_reading = replication.is_reading.load(Ordering::Relaxed);
+        // With a failing AOF, this node withholds its acknowledgements.
+        let is_reading = replication.is_reading.load(Ordering::Relaxed)
+            && !self.server.status.is_rejecting(RejectReason::AofWriteFailed);
         is_reading.then(|| replication.received.load(Ordering::Relaxed))
     }
 

@@ -407,6 +407,7 @@ impl Applier {
             let received = start_offset + queued_bytes + splitter.decoder.bytes().len() as u64;
             self.server.replication.received.store(received, Ordering::Relaxed);
             while !is_paused && let Some(batch) = splitter.next_batch()? {
+                self.server.replication.is_reading.store(false, Ordering::Relaxed);
                 queued_bytes = self.queue.push(batch).await?;
             }
             let buffered_bytes = splitter.decoder.bytes().len() as u64;
@@ -440,7 +441,6 @@ impl Applier {
                     next_ack = Instant::now();
                 }
             }
-            self.server.replication.is_reading.store(false, Ordering::Relaxed);
             // A healthy primary sends PINGs even when there are no writes.
             if is_full {
                 last_received_at = Instant::now();

@@ -32,8 +32,8 @@ pub(crate) struct Health {
     pub(crate) heartbeats: Failures,
     /// Connections to the client ports in this shard.
     pub(crate) probes: Failures,
-    /// The offset at which the last probe of the primary has found its stream overdue.
-    pub(crate) overdue_offset: Option<u64>,
+    /// The term and offset at which the last probe has found the stream overdue, and its time.
+    pub(crate) overdue: Option<((u64, u64), u64)>,
     /// The nodes that report a fault while this one has none.
     reports: Failures,
     now_ms: u64,

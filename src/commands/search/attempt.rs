@@ -20,7 +20,7 @@ use crate::commands::{
     CommandError, CommandResult, Completion, LockProvider, LockScope, ManualCx, Outcome,
     PendingReply, Stop, WaitReason,
 };
-use crate::dispatch::{Pool, flushed_slots, spawn_on_pool, wake_indexer};
+use crate::dispatch::{Pool, flushed_slots, spawn_unless_claimed, wake_indexer};
 use crate::server::Server;
 use crate::server::search::{
     Catalog, ClusterQuery, Index, Loads, QuerySettings, ReadGuard, Snapshot, query_bytes_max,
@@ -149,10 +149,7 @@ pub(super) fn start_on_pool(
 ) -> CommandResult {
     let (pending, completion) = PendingReply::new(cx.worker);
     **cx.pending_reply.as_mut().expect("the client can wait") = Some(pending);
-    spawn_on_pool(cx.server, pool, move |server| {
-        if !completion.start() {
-            return;
-        }
+    spawn_unless_claimed(cx.server, pool, completion.claim_flag(), move |server| {
         let (result, reply) = match job(&completion) {
             Ok(out) => (Ok(()), vec![out.into()]),
             Err(error) => (Err(error), Vec::new()),

@@ -99,7 +99,11 @@ impl Executor {
     /// them to the AOF.
     pub fn leave_batch(&mut self) {
         if take(&mut self.effects.needs_acks) {
-            self.server.send_getack();
+            // Outside a batch, the role of the server could change during the append.
+            match self.is_in_batch() {
+                true => self.server.send_getack(),
+                false => self.server.replication.request_acks(),
+            }
         }
         self.end_batch();
         if self.log.has_unpublished_writes
@@ -353,8 +357,10 @@ impl Executor {
             if !self.effects.ready.is_empty() {
                 // Publish this section's events first, so that they precede the replies to blocked
                 // clients.
+                self.store().totals.begin_group();
                 self.publish_effects();
                 blocking::serve_ready_keys(self);
+                self.store().totals.end_group();
             }
             self.time.transaction_time_us = 0;
             self.commit();

@@ -2,6 +2,8 @@
 //! work. The threads of a work-stealing pool spin first, which costs more than a short query.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Thread};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -11,7 +13,7 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(super) struct JobQueue(Mutex<State>);
 
 struct State {
-    jobs: VecDeque<Job>,
+    jobs: VecDeque<(Job, Arc<AtomicBool>)>,
     /// The last one has the warmest caches.
     idle: Vec<Thread>,
     thread_count: usize,
@@ -23,7 +25,14 @@ impl JobQueue {
     }
 
     /// Queues a job. Runs it on the calling thread if the pool has no thread and cannot start one.
-    pub(super) fn spawn(&'static self, name: &str, threads_max: usize, job: Job) {
+    /// The job may be dropped once it `is_obsolete`.
+    pub(super) fn spawn(
+        &'static self,
+        name: &str,
+        threads_max: usize,
+        job: Job,
+        is_obsolete: Arc<AtomicBool>,
+    ) {
         let mut state = self.0.lock();
         let idle = state.idle.pop();
         if idle.is_none() && state.thread_count < threads_max {
@@ -36,7 +45,10 @@ impl JobQueue {
             drop(state);
             return job();
         }
-        state.jobs.push_back(job);
+        if state.jobs.len() == state.jobs.capacity() {
+            state.jobs.retain(|(_, is_obsolete)| !is_obsolete.load(Ordering::Relaxed));
+        }
+        state.jobs.push_back((job, is_obsolete));
         drop(state);
         idle.iter().for_each(Thread::unpark);
     }
@@ -44,7 +56,7 @@ impl JobQueue {
     fn run(&self) {
         let (me, mut state) = (thread::current(), self.0.lock());
         loop {
-            while let Some(job) = state.jobs.pop_front() {
+            while let Some((job, _)) = state.jobs.pop_front() {
                 MutexGuard::unlocked(&mut state, job);
             }
             state.idle.push(me.clone());
@@ -62,12 +74,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn obsolete_jobs_do_not_accumulate() {
+        static QUEUE: JobQueue = JobQueue::new();
+        let (_sender, receiver) = mpsc::channel::<()>();
+        QUEUE.spawn("test", 1, Box::new(move || _ = receiver.recv()), Arc::default());
+        (0..1000).for_each(|_| QUEUE.spawn("test", 1, Box::new(|| ()), Arc::new(true.into())));
+        assert!(QUEUE.0.lock().jobs.len() < 10);
+    }
+
+    #[test]
     fn jobs_run_concurrently_up_to_the_limit() {
         static QUEUE: JobQueue = JobQueue::new();
         static MEETING: Barrier = Barrier::new(3);
         let (sender, receiver) = mpsc::channel();
         for sender in std::iter::repeat_n(sender, 300) {
-            QUEUE.spawn("test", 3, Box::new(move || _ = sender.send(MEETING.wait())));
+            QUEUE.spawn(
+                "test",
+                3,
+                Box::new(move || _ = sender.send(MEETING.wait())),
+                Arc::default(),
+            );
         }
         assert_eq!((receiver.iter().count(), QUEUE.0.lock().thread_count), (300, 3));
     }

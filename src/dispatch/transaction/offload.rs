@@ -6,6 +6,7 @@
 //! the same handler on a scratch store with the command's entries. A top-level command is a
 //! transaction of its own.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{TryRecvError, channel};
 use std::sync::{Arc, OnceLock};
 
@@ -184,9 +185,23 @@ pub fn spawn_on_pool(
     kind: Pool,
     work: impl FnOnce(&Server) + Send + 'static,
 ) {
+    spawn_unless_claimed(server, kind, Arc::default(), work);
+}
+
+/// Like [`spawn_on_pool`]. Sets `is_claimed` when the work starts, and drops the work if it was set.
+pub fn spawn_unless_claimed(
+    server: &Arc<Server>,
+    kind: Pool,
+    is_claimed: Arc<AtomicBool>,
+    work: impl FnOnce(&Server) + Send + 'static,
+) {
     static POOLS: [JobQueue; 4] = [const { JobQueue::new() }; 4];
     let (server, workers) = (Arc::clone(server), server.worker_count());
+    let is_obsolete = is_claimed.clone();
     let job = move || {
+        if is_claimed.swap(true, Ordering::Relaxed) {
+            return;
+        }
         let allocated = TemporaryMemory::default();
         let _scratch = server.memory.accounting.scratch_thread(&allocated);
         work(&server);
@@ -203,7 +218,7 @@ pub fn spawn_on_pool(
         Pool::Coordinator => ("cluster-query", WAITING_THREADS + workers),
         Pool::Search => ("search-query", THREADS_PER_WORKER * workers + 2),
     };
-    POOLS[kind as usize].spawn(name, threads_max, Box::new(job));
+    POOLS[kind as usize].spawn(name, threads_max, Box::new(job), is_obsolete);
 }
 
 /// Reserves a place for a job in the offload pool. Returns `None` if its threads fail to start.

@@ -28,7 +28,8 @@ pub struct PendingReply {
 struct Shared {
     outcome: OnceLock<Outcome>,
     is_abandoned: AtomicBool,
-    has_started: AtomicBool,
+    /// The work has started, or has expired before that.
+    is_claimed: Arc<AtomicBool>,
 }
 
 /// The outcome of work that ran on another thread.
@@ -49,9 +50,10 @@ pub struct Completion {
 }
 
 impl Completion {
-    /// Takes the work out of its queue. Returns `false` if it has expired there, and must not run.
-    pub fn start(&self) -> bool {
-        !self.shared.has_started.swap(true, Ordering::Relaxed)
+    /// Returns the flag that a queue sets when it starts the work. If the flag is already set, the
+    /// work has expired and must not run.
+    pub fn claim_flag(&self) -> Arc<AtomicBool> {
+        self.shared.is_claimed.clone()
     }
 
     /// Returns `true` if the client has gone, so that nothing would read the result.
@@ -85,12 +87,12 @@ impl PendingReply {
         self.shared.is_abandoned.store(true, Ordering::Relaxed);
     }
 
-    /// Cancels work that has waited too long for [`Completion::start`], and then returns `true`.
+    /// Cancels work that has waited too long in a queue, and then returns `true`.
     /// Calls `timeout` at most once for each reply.
     pub fn expire_if_queued(&mut self, timeout: impl FnOnce() -> Duration) -> bool {
-        !self.shared.has_started.load(Ordering::Relaxed)
+        !self.shared.is_claimed.load(Ordering::Relaxed)
             && self.created_at.elapsed() >= *self.timeout.get_or_insert_with(timeout)
-            && !self.shared.has_started.swap(true, Ordering::Relaxed)
+            && !self.shared.is_claimed.swap(true, Ordering::Relaxed)
     }
 
     /// Returns the outcome, or `None` if the work is still running.

@@ -3,7 +3,7 @@
 
 use rand::prelude::*;
 
-use crate::support::commands::{assert_replies, call, info};
+use crate::support::commands::{assert_replies, call, info, wait_for_blocked};
 use crate::support::{Client, Reply, Server, encode};
 
 const OPTIONS: &[&str] = &["--threads", "4", "--databases", "20", "--enable-debug-command", "yes"];
@@ -141,6 +141,22 @@ fn dbsize_never_shows_a_part_of_a_transaction() {
             }
         }
     });
+}
+
+#[test]
+fn dbsize_does_not_count_a_list_that_blocked_clients_empty_at_once() {
+    let server = Server::start(OPTIONS);
+    let mut readers = [(); 4].map(|()| server.client());
+    let (mut consumers, mut writer) = ([(); 100].map(|()| server.client()), server.client());
+    for _ in 0..5 {
+        consumers.iter_mut().for_each(|it| it.send(&["BLPOP", "q", "0"]).expect("sent"));
+        wait_for_blocked(&mut writer, "100");
+        writer.send(&[&["RPUSH", "q"][..], &["x"; 100]].concat()).expect("sent");
+        while !writer.has_reply() {
+            readers.iter_mut().for_each(|reader| assert_eq!(call(reader, "DBSIZE"), ":0"));
+        }
+        consumers.iter_mut().chain([&mut writer]).for_each(|it| _ = it.read().expect("a reply"));
+    }
 }
 
 /// The replies exceed the socket's buffer, so some are sent in part and some are queued.

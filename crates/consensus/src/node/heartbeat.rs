@@ -97,28 +97,30 @@ impl Consensus {
             let task = tokio::spawn(async move {
                 let is_open = this.transport.probe(node, this.request_timeout()).await;
                 let state = &mut *this.state.lock();
-                let is_open = is_open && !this.is_stream_stuck(state, &node);
+                let stuck_ms = this.stream_stuck_since(state, &node, now_ms);
                 let health = &mut state.health;
                 // A node that was down must not return as sick.
-                health.probes.record(node, !is_open && !health.heartbeats.contains(&node), now_ms);
+                let has_failed =
+                    (!is_open || stuck_ms.is_some()) && !health.heartbeats.contains(&node);
+                health.probes.record(node, has_failed, stuck_ms.unwrap_or(now_ms));
             });
             *last = Some((task, now_ms));
         }
     }
 
-    /// Returns `true` if `node` is the primary, and the link has received nothing since the last
-    /// probe while data in either direction is overdue. A proxy that has stopped forwarding still
-    /// accepts connections.
-    fn is_stream_stuck(&self, state: &mut State, node: &NodeId) -> bool {
-        let term = state.record().map(|record| record.term);
-        let answer =
-            state.answers.get(node).filter(|it| term.is_some() && it.0.active_term == term);
-        let Some((primary, _)) = answer else { return false };
+    /// Returns the time of the last probe, if `node` is the primary, data in either direction has
+    /// been overdue since then, and the link has received nothing. A proxy that has stopped
+    /// forwarding still accepts connections.
+    fn stream_stuck_since(&self, state: &mut State, node: &NodeId, now_ms: u64) -> Option<u64> {
+        let term = state.record()?.term;
+        let (primary, _) = state.answers.get(node).filter(|it| it.0.active_term == Some(term))?;
         let is_unheard = primary.silent_replicas.contains(&state.view.me);
         let overdue = (self.host.awaited_offset())
             .filter(|offset| *offset < primary.offset || is_unheard)
-            .filter(|_| !primary.has_long_command && !primary.is_paused);
-        std::mem::replace(&mut state.health.overdue_offset, overdue) == overdue && overdue.is_some()
+            .filter(|_| !primary.has_long_command && !primary.is_paused)
+            .map(|offset| (term, offset));
+        let last = std::mem::replace(&mut state.health.overdue, overdue.map(|it| (it, now_ms)));
+        last.filter(|it| Some(it.0) == overdue).map(|it| it.1)
     }
 
     /// Returns the status of every node, including this one. Fails if a node does not answer.

@@ -186,8 +186,7 @@ impl Store {
         let was_plain =
             !self.has_hidden_slots() && !self.lock_table.conflicts_with(KeyspaceAccess::Names);
         fence(Ordering::Acquire);
-        let len = self.totals.get(db, false);
-        (was_plain && !self.totals.is_changing() && !self.has_hidden_slots()).then_some(len)
+        self.totals.get_between_groups(db).filter(|_| was_plain && !self.has_hidden_slots())
     }
 
     /// Returns `true` if the totals agree with the shards, as they must when no write is running.

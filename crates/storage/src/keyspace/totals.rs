@@ -3,7 +3,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use tsubame_base::shard::{SHARDS_MAX, ShardSet};
 
@@ -21,8 +21,8 @@ thread_local! {
 pub struct KeyTotals {
     /// For each database, all keys and those with an expiry time.
     counts: Box<[[AtomicI64; 2]]>,
-    /// The number of commits that are changing the counts of several databases.
-    changing: AtomicUsize,
+    /// The numbers of groups that have begun and ended. See [`KeyTotals::begin_group`].
+    groups: [AtomicU64; 2],
     occupied: [ShardHints; DB_CLASSES as usize],
     /// The shards that may have blocked clients.
     pub blocking: ShardHints,
@@ -45,9 +45,9 @@ pub struct CountChanges {
 
 impl KeyTotals {
     pub(super) fn new(databases: u16) -> Self {
-        let (changing, occupied, blocking) = Default::default();
+        let (groups, occupied, blocking) = Default::default();
         let counts = (0..databases).map(|_| Default::default()).collect();
-        Self { counts, changing, occupied, blocking }
+        Self { counts, groups, occupied, blocking }
     }
 
     /// Returns the committed number of keys in a database, or of those with an expiry time.
@@ -56,9 +56,19 @@ impl KeyTotals {
         self.counts[usize::from(db)][usize::from(volatile)].load(Ordering::SeqCst).max(0) as usize
     }
 
-    /// Returns `true` if a count that has just been read may be ahead of that of another database.
-    pub fn is_changing(&self) -> bool {
-        self.changing.load(Ordering::SeqCst) > 0
+    /// Returns the number of keys in a database, or `None` during a group.
+    pub(super) fn get_between_groups(&self, db: u16) -> Option<usize> {
+        let (ended, len) = (self.groups[1].load(Ordering::SeqCst), self.get(db, false));
+        (self.groups[0].load(Ordering::SeqCst) == ended).then_some(len)
+    }
+
+    /// Starts a *group* of changes to the totals, which exact readers must see all or none of.
+    pub fn begin_group(&self) {
+        self.groups[0].fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub fn end_group(&self) {
+        self.groups[1].fetch_add(1, Ordering::SeqCst);
     }
 
     /// Returns the shards that may have keys of a database.
@@ -88,9 +98,9 @@ impl KeyTotals {
             if changes.others.is_empty() {
                 return add(last);
             }
-            self.changing.fetch_add(1, Ordering::SeqCst);
+            self.begin_group();
             std::mem::take(&mut changes.others).into_iter().chain([last]).for_each(add);
-            self.changing.fetch_sub(1, Ordering::SeqCst);
+            self.end_group();
         });
     }
 
