@@ -55,7 +55,7 @@ def run_cell(session: Session, cell: str, rate: int, options: tuple) -> None:
             if "evicted" in cell:
                 used = server.connection.info("INFO", "memory")["used_memory"]
                 server.connection.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru",
-                                       "maxmemory", used)
+                                       "maxmemory", int(used) + (1 << 20))
         session.alternate(cell, servers, measure)
 
 
