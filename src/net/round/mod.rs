@@ -16,7 +16,8 @@ mod transaction;
 mod window;
 
 use tsubame_base::protocol::{Args, ProtocolError, Reply, SharedPart, Span};
-use tsubame_base::sys::{CapacityCheck, TemporaryMemory, retained_bytes};
+use tsubame_base::shared_bytes::LONG_BYTES;
+use tsubame_base::sys::{CapacityCheck, TemporaryMemory, lazy_free, retained_bytes};
 
 use self::transaction::ScriptBuffers;
 pub(super) use self::transaction::TransactionRequest;
@@ -201,10 +202,22 @@ impl Round {
             }
             self.report_out_capacity(executor);
         }
+        self.publish_memory(executor);
         let all = self.pipelines.len();
         self.send(executor, conns, all, outcomes);
         self.clear();
         None
+    }
+
+    /// Lets `INFO` on another worker see the memory of the writes that are about to be acknowledged.
+    /// Large requests and replies must stay invisible, because they are about to be freed.
+    fn publish_memory(&mut self, executor: &mut Executor) {
+        for buffer in self.query_buffers.iter_mut().filter(|it| it.capacity() >= LONG_BYTES) {
+            lazy_free::free_buffer(std::mem::take(buffer));
+        }
+        if self.can_buffer_more() {
+            executor.publish_memory();
+        }
     }
 
     /// Returns `true` if the request should still run in this round.

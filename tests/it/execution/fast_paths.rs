@@ -159,6 +159,18 @@ fn dbsize_does_not_count_a_list_that_blocked_clients_empty_at_once() {
     }
 }
 
+#[test]
+fn used_memory_includes_an_acknowledged_write_of_another_worker() {
+    let server = Server::start(OPTIONS);
+    let (mut writer, mut reader) = (server.client(), server.client());
+    let mut used = || info(&mut reader, "memory", "used_memory").parse::<u64>().expect("a number");
+    for number in 0..30 {
+        let before = used();
+        call(&mut writer, &format!("SETRANGE k{number} 4000000 x"));
+        assert!(used() > before + 2_000_000);
+    }
+}
+
 /// The replies exceed the socket's buffer, so some are sent in part and some are queued.
 #[test]
 fn shared_reply_keeps_its_value_when_the_key_changes() {
