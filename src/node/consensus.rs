@@ -4,6 +4,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tsubame_base::shard::WakeSet;
@@ -17,7 +18,7 @@ use tsubame_consensus::{
 use super::cluster::{Host, apply_cluster_role};
 use crate::dispatch::{Executor, STACK_BYTES, under_barrier};
 use crate::persistence::{Persistence, reconcile_slots_with_keys};
-use crate::replication::{record_repl_id_in_aof, start_backlog};
+use crate::replication::{connect, record_repl_id_in_aof, start_backlog};
 use crate::server::replication::ReplicaState;
 use crate::server::{PauseKind, RejectReason, Server};
 use crate::session::Message;
@@ -138,6 +139,16 @@ impl tsubame_consensus::Host for Host {
         let is_reading = replication.is_reading.load(Ordering::Relaxed)
             && !self.server.status.is_rejecting(RejectReason::AofWriteFailed);
         is_reading.then(|| replication.received.load(Ordering::Relaxed))
+    }
+
+    fn greet(&self, (host, port): (String, u16)) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let time_limit = Duration::from_millis(self.server.config.node_timeout_ms());
+            match connect(&self.server, (&host, port), time_limit).await {
+                Ok(mut connection) => connection.request(&["PING"]).await.is_ok(),
+                Err(_) => false,
+            }
+        })
     }
 
     fn online_replicas(&self) -> Vec<NodeId> {

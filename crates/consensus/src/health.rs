@@ -34,6 +34,8 @@ pub(crate) struct Health {
     pub(crate) probes: Failures,
     /// The term and offset at which the last probe has found the stream overdue, and its time.
     pub(crate) overdue: Option<((u64, u64), u64)>,
+    /// This node's announced client address accepts its connections, but does not answer.
+    pub(crate) is_own_port_stalled: bool,
     /// The nodes that report a fault while this one has none.
     reports: Failures,
     now_ms: u64,
@@ -115,8 +117,8 @@ impl Health {
         if usable.clone().count() < needed {
             return Some(Fault::Peers);
         }
-        (usable.filter(|it| !it.0.closed_ports.contains(me)).count() < needed)
-            .then_some(Fault::ClientPort)
+        let reaching = usable.filter(|it| !it.0.closed_ports.contains(me)).count();
+        (reaching < needed || self.is_own_port_stalled).then_some(Fault::ClientPort)
     }
 
     /// Returns `true` if the node has been sick for half the node timeout, and this one has not. A

@@ -99,12 +99,16 @@ impl Transport {
 
     /// Returns `false` if a replica could not connect to the client port of the node.
     pub(crate) async fn probe(&self, node: NodeId, time_limit: Duration) -> bool {
-        let address = self.cluster.read(|cluster| {
+        let Some(address) = self.client_address(node) else { return false };
+        matches!(timeout(time_limit, probe_port(self.source, address)).await, Ok(Ok(())))
+    }
+
+    /// Returns the host and port to which the replicas of a node connect.
+    pub(crate) fn client_address(&self, node: NodeId) -> Option<(String, u16)> {
+        self.cluster.read(|cluster| {
             let address = &cluster.node(cluster.find(&node)?).address;
             Some((address.ip.clone(), address.data_port(cluster.settings().tls_replication)))
-        });
-        let Some(address) = address else { return false };
-        matches!(timeout(time_limit, probe_port(self.source, address)).await, Ok(Ok(())))
+        })
     }
 
     pub(crate) fn close_idle_connections(&self) {

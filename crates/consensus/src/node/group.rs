@@ -296,7 +296,7 @@ impl Consensus {
             return Ok(());
         };
         tracing::warn!(
-            "Changing the election timeout of the consensus voter to {election_ms} ms: the last \
+            "Changing the election timeout of the consensus voter to {election_ms} ms: a recent \
              write to its log took {} ms, and {} election(s) have had no result",
             seen.save_ms,
             seen.elections

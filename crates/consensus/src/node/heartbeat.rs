@@ -15,6 +15,7 @@ use super::Consensus;
 use super::state::{Promise, State};
 use crate::ConsensusError;
 use crate::env::{monotonic_ms, system_ms};
+use crate::health::Fault;
 use crate::message::{Heartbeat, Request, Status};
 use crate::metadata::{Metadata, Mode};
 
@@ -105,6 +106,35 @@ impl Consensus {
                 health.probes.record(node, has_failed, stuck_ms.unwrap_or(now_ms));
             });
             *last = Some((task, now_ms));
+        }
+    }
+
+    /// Checks this node's own client address while that of its primary fails. Only a replication
+    /// link reveals a stalled proxy, so nodes that share the fault would otherwise take turns.
+    pub(super) async fn run_own_port_check(self: Arc<Self>) {
+        let is_needed = |state: &State| {
+            let primary = state.record().map(|it| it.primary.member.node);
+            primary.is_some_and(|node| {
+                let fault = state.answers.get(&node).and_then(|it| it.0.fault);
+                state.health.probes.contains(&node) || fault == Some(Fault::ClientPort)
+            })
+        };
+        loop {
+            let due = |state: &State| {
+                (is_needed(state) || state.health.is_own_port_stalled)
+                    .then_some((state.view.me, Duration::from_millis(state.view.timeout_ms / 2)))
+            };
+            let (me, time_limit) = self.wait_for(due).await;
+            let is_stalled = match self.transport.client_address(me) {
+                // Behind NAT, a healthy node may be unable to connect to its own address.
+                Some(address) if self.transport.probe(me, time_limit).await => {
+                    tokio::time::timeout(time_limit, self.host.greet(address)).await != Ok(true)
+                }
+                _ => false,
+            };
+            self.state.lock().health.is_own_port_stalled =
+                is_stalled && !self.host.is_paused() && !self.host.has_long_command();
+            tokio::time::sleep(time_limit / 2).await;
         }
     }
 

@@ -95,6 +95,7 @@ impl Consensus {
         this.spawn(this.clone().run_group());
         this.spawn(this.clone().run_leader());
         this.spawn(this.clone().run_voter_lease());
+        this.spawn(this.clone().run_own_port_check());
         this.spawn(this.clone().run_interim_handover());
         this.spawn(this.clone().run_shard());
         Ok(this)

@@ -37,8 +37,8 @@ struct Shared {
     /// The contents of the file.
     saved: Mutex<Saved>,
     machine: Mutex<Machine>,
-    /// The end and the duration of the last write.
-    last_save: Mutex<(Instant, Duration)>,
+    /// The end of the last write, and the durations of the last two.
+    last_save: Mutex<(Instant, [Duration; 2])>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -91,9 +91,11 @@ impl Store {
         self.0.machine.lock().metadata.as_ref().filter(|it| it.revision > revision).cloned()
     }
 
-    /// Returns the duration of the last write in milliseconds.
+    /// Returns the shorter duration of the last two writes in milliseconds. A single slow write must
+    /// not raise the election timeout, which would delay the next failover.
     pub(crate) fn save_ms(&self) -> u64 {
-        self.0.last_save.lock().1.as_millis() as u64
+        let [older, newer] = self.0.last_save.lock().1;
+        older.min(newer).as_millis() as u64
     }
 
     /// Rewrites the file in order to measure the disk, unless it was written within `age_max`.
@@ -104,7 +106,7 @@ impl Store {
 
     fn new(path: PathBuf, saved: Saved) -> Self {
         let machine = Mutex::new(saved.snapshot.clone().unwrap_or_default());
-        let (path, last_save) = (Some(path).into(), (Instant::now(), Duration::ZERO).into());
+        let (path, last_save) = (Some(path).into(), (Instant::now(), [Duration::ZERO; 2]).into());
         Self(Arc::new(Shared { path, saved: Mutex::new(saved), machine, last_save }))
     }
 
@@ -117,7 +119,8 @@ impl Store {
             let mut saved = shared.saved.lock().clone();
             change(&mut saved);
             let written = file::write(path, &saved);
-            *shared.last_save.lock() = (Instant::now(), started.elapsed());
+            let [_, older] = shared.last_save.lock().1;
+            *shared.last_save.lock() = (Instant::now(), [older, started.elapsed()]);
             written?;
             *shared.saved.lock() = saved;
             Ok(())

@@ -16,7 +16,7 @@ pub(crate) struct Observation {
     pub(crate) election_ms: u64,
     /// For how long it has known a leader without interruption.
     pub(crate) settled_ms: u64,
-    /// The duration of the last write to its log.
+    /// The shorter duration of the last two writes to its log.
     pub(crate) save_ms: u64,
     /// The number of elections since it last knew a leader.
     pub(crate) elections: u64,

@@ -90,7 +90,7 @@ impl Voter {
         self.store.id()
     }
 
-    /// Returns the duration of the last write to the log in milliseconds.
+    /// See [`Store::save_ms`].
     pub(crate) fn save_ms(&self) -> u64 {
         self.store.save_ms()
     }

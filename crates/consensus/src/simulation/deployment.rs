@@ -48,6 +48,8 @@ pub(super) enum Fault {
     Separate(usize),
     Inbound(Port),
     Outbound(Port),
+    /// Its client address accepts connections, but forwards nothing.
+    StalledProxy,
 }
 
 struct Node {
@@ -274,7 +276,9 @@ impl Deployment {
         if server.is_serving() {
             let is_complete = server.data.lock().log.starts_with(&history.acknowledged);
             assert!(is_complete, "node {node} serves reads without an acknowledged write");
-            if below(CHECK_MS / STEP_MS) == 0 && !faults.contains(&Fault::Inbound(Port::Client)) {
+            let cuts_clients =
+                |it: &Fault| matches!(it, Fault::Inbound(Port::Client) | Fault::StalledProxy);
+            if below(CHECK_MS / STEP_MS) == 0 && !faults.iter().any(cuts_clients) {
                 server.write();
             }
         }
@@ -340,14 +344,20 @@ impl Deployment {
     fn update_cuts(&self) {
         let all = 0..self.nodes.len();
         let pairs = all.clone().flat_map(|from| all.clone().map(move |to| (from, to)));
-        let routes = pairs
-            .flat_map(|(from, to)| [Port::Client, Port::Bus].map(|port| Route { from, to, port }));
+        let routes = pairs.flat_map(|(from, to)| {
+            [Port::Client, Port::ClientHandshake, Port::Bus].map(|port| Route { from, to, port })
+        });
         let cuts = |node: usize, other, one_way| {
             let causes = [Fault::Isolate, Fault::Separate(other), one_way];
             self.nodes[node].faults.iter().any(|it| causes.contains(it))
         };
         let is_cut = |&Route { from, to, port }: &Route| {
-            cuts(from, to, Fault::Outbound(port)) || cuts(to, from, Fault::Inbound(port))
+            let is_stalled =
+                port == Port::Client && self.nodes[to].faults.contains(&Fault::StalledProxy);
+            let port = if port == Port::ClientHandshake { Port::Client } else { port };
+            is_stalled
+                || cuts(from, to, Fault::Outbound(port))
+                || cuts(to, from, Fault::Inbound(port))
         };
         env::world(|it| it.network.cuts = routes.filter(is_cut).collect());
     }

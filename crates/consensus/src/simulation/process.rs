@@ -136,7 +136,9 @@ impl Process {
             for (socket, packet) in self.address.take_input() {
                 match socket.route.port {
                     Port::Bus => self.gossip.input.push((socket, packet)),
-                    Port::Client => self.server.data.lock().input.push((socket, packet)),
+                    Port::Client | Port::ClientHandshake => {
+                        self.server.data.lock().input.push((socket, packet))
+                    }
                 }
             }
             self.gossip.step(&self.server, &self.address);

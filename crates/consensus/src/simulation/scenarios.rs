@@ -129,7 +129,11 @@ fn run_random_faults() -> bool {
                     .inspect(|it| it.consensus.run(Operation::Failover, Box::new(drop)));
                 continue;
             }
-            11 => choose(&[Fault::Inbound(Port::Bus), Fault::Outbound(Port::Client)]),
+            11 => choose(&[
+                Fault::Inbound(Port::Bus),
+                Fault::Outbound(Port::Client),
+                Fault::StalledProxy,
+            ]),
             12 => Fault::Disk(DiskState::Slow),
             _ => choose(&[Fault::Suspend, Fault::Isolate, Fault::Separate(any_node())]),
         };
@@ -216,6 +220,31 @@ fn roles_do_not_change_while_all_members_are_equally_sick() {
         assert_eq!(it.terms(), terms);
         it.heal_all();
         it.check_progress();
+    });
+}
+
+#[test]
+fn primary_behind_a_stalled_proxy_is_replaced_within_three_node_timeouts() {
+    for_seeds(4, |seed| {
+        let (mut it, _) = form_with_sickness(seed);
+        let old = it.primary();
+        it.inject(old, Fault::StalledProxy);
+        it.run_until("another node commits", 3 * TIMEOUT_MS, |it| it.primary() != old);
+        it.heal(old);
+        it.await_all_in_sync();
+    });
+}
+
+#[test]
+fn roles_change_only_once_one_of_the_stalled_proxies_recovers() {
+    for_seeds(4, |_| {
+        let mut it = form(GROUP);
+        let (old, terms) = (it.primary(), it.terms());
+        (0..3).for_each(|node| it.inject(node, Fault::StalledProxy));
+        it.run(8 * TIMEOUT_MS);
+        assert_eq!(it.terms(), terms);
+        (0..3).filter(|node| *node != old).for_each(|node| it.heal(node));
+        it.run_until("another node commits", 3 * TIMEOUT_MS, |it| it.primary() != old);
     });
 }
 

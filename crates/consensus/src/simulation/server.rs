@@ -1,5 +1,6 @@
 //! A model of the server around the consensus service. Its data is a log of unique numbers.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -53,6 +54,8 @@ pub(super) struct Data {
     paused_until_ms: u64,
     /// The link to each replica, and the offset that it has been sent.
     replicas: Vec<(Socket, NodeId, usize)>,
+    /// When each replica last sent something.
+    input_ms: BTreeMap<NodeId, u64>,
     primary_link: Option<Socket>,
     is_streaming: bool,
     next_connect_ms: u64,
@@ -229,9 +232,11 @@ impl Server {
                     None => Packet::Snapshot(id, data.log.clone()),
                 });
                 data.replicas.push((socket, node, offset));
+                data.input_ms.insert(node, now_ms());
             }
             Packet::Ack(ack) => {
                 let node = data.replicas.iter().find(|it| it.0.id == socket.id).map(|it| it.1);
+                data.input_ms.extend(node.map(|node| (node, now_ms())));
                 drop(data);
                 node.inspect(|node| consensus.record_ack(*node, ack));
             }
@@ -332,11 +337,19 @@ impl Host for Server {
     }
 
     fn silent_replicas(&self) -> Vec<NodeId> {
-        Vec::new()
+        let data = self.data.lock();
+        let replicas = data.replicas.iter().map(|it| it.1);
+        replicas.filter(|node| data.input_ms[node] + TIMEOUT_MS / 2 < now_ms()).collect()
     }
 
     fn awaited_offset(&self) -> Option<u64> {
-        None
+        let data = (!self.is_blocked()).then(|| self.data.lock())?;
+        let offset = if data.is_streaming { data.log.len() as u64 } else { 0 };
+        (data.primary_link.is_some() && !data.has_aof_error).then_some(offset)
+    }
+
+    fn greet(&self, (ip, _): (String, u16)) -> BoxFuture<'_, bool> {
+        Box::pin(async move { env::greet(&ip).await })
     }
 
     fn has_long_command(&self) -> bool {

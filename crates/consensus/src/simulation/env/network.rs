@@ -16,6 +16,8 @@ const JITTER_DIVISOR: u64 = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Port {
     Client,
+    /// Only the handshakes with the client port, which a stalled proxy still completes.
+    ClientHandshake,
     Bus,
 }
 
@@ -82,7 +84,12 @@ impl Drop for RpcStream {
 }
 
 pub(crate) async fn probe_port(_: Option<IpAddr>, (ip, _): (String, u16)) -> io::Result<()> {
-    connect(&ip, Port::Client).await.map(drop)
+    connect(&ip, Port::ClientHandshake).await.map(drop)
+}
+
+/// Exchanges a request and its reply with a client port.
+pub(crate) async fn greet(ip: &str) -> bool {
+    connect(ip, Port::Client).await.is_ok()
 }
 
 pub(crate) fn ip_of(machine: usize) -> IpAddr {
