@@ -23,7 +23,8 @@ use crate::commands::{
 use crate::dispatch::{Pool, flushed_slots, spawn_unless_claimed, wake_indexer};
 use crate::server::Server;
 use crate::server::search::{
-    Catalog, ClusterQuery, Index, Loads, QuerySettings, ReadGuard, Snapshot, query_bytes_max,
+    Catalog, ClusterQuery, Index, Loads, QuerySettings, ReadGuard, Snapshot, WriteHold,
+    query_bytes_max,
 };
 
 /// A request whose parsing could delay other clients goes to the pool at once.
@@ -66,6 +67,9 @@ pub(super) struct Attempt<'a> {
     losses: u32,
     pub loads: Loads,
     pub reading: Option<ReadGuard<'a>>,
+    /// The copies of an earlier attempt have outgrown their limit.
+    needs_hold: bool,
+    pub hold: Option<WriteHold<'a>>,
     /// What a coordinator has sent to the shards.
     pub cluster_query: Option<Arc<ClusterQuery>>,
     /// The query is that of `FT.PROFILE`.
@@ -208,6 +212,8 @@ impl<'a> Attempt<'a> {
             losses: 0,
             loads: Loads::default(),
             reading: None,
+            needs_hold: false,
+            hold: None,
             cluster_query: None,
             is_profiled: false,
             source,
@@ -241,6 +247,8 @@ impl<'a> Attempt<'a> {
                 Ok(()) | Err(CommandError::Stop(Stop::Conflict)) => out.clear(),
                 Err(error) => return Err(error),
             }
+            self.hold = None;
+            self.needs_hold |= self.reading.as_ref().is_some_and(|it| it.reader.has_overflowed());
             self.losses += u32::from(std::mem::take(&mut self.has_changes));
             if self.losses == LOSSES_MAX {
                 return Err(error(
@@ -418,6 +426,12 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
+    pub(super) fn hold_writes_if_needed(&mut self, index: &Arc<Index>) {
+        if self.needs_hold && self.hold.is_none() {
+            self.hold = Some(self.server.search.hold_writes(index));
+        }
+    }
+
     /// Runs the plan of a command on every acknowledged write, in a cluster on those of all shards.
     /// Returns `None` after it has written the part of this shard to `reply`.
     pub(super) fn execute<P: Plan>(
@@ -456,7 +470,12 @@ impl<'a> Attempt<'a> {
             locks.with_locks(LockScope::All, &mut |ks| view = private_view(ks))?;
         } else if self.wait_for_scan(index, field_count, SCAN_WAIT)? {
             self.start_reading(index)?;
+            // With tiered storage, updating the view may read the device.
+            if !server.engine.store.is_tiered() {
+                self.hold_writes_if_needed(index);
+            }
             let current = snapshot.insert(self.snapshot(index)?);
+            self.hold_writes_if_needed(index);
             view = current.read_error.clone().map_or_else(|| Ok(Some(current.view.clone())), Err);
         }
         if index.is_retired() {

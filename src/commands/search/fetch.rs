@@ -1,6 +1,7 @@
 //! Reads the documents of a query from the keyspace, and from tiered storage.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tsubame_base::shard::{LockTarget, ShardSet};
 use tsubame_base::sys::TemporaryMemory;
@@ -61,7 +62,7 @@ impl Attempt<'_> {
                 .as_ref()
                 .map_or_else(|| index.definition(), |it| it.view.definition().clone()),
             selection: selection.clone(),
-            index,
+            index: index.clone(),
             snapshot,
             reader: self.reading.as_ref().map(|it| it.reader.clone()),
             now_ms: self.now_ms,
@@ -79,10 +80,12 @@ impl Attempt<'_> {
             let batch = Vec::from_iter(values.by_ref().take(LOAD_BATCH_KEYS));
             if batch.iter().any(|it| matches!(it, Stored::Cold(_))) {
                 self.check_wanted()?;
+                self.hold = None;
             }
             sources.extend(read_sources((&server.search, store), batch, wanted, self.now_ms)?);
         }
         if let Some(mut fetches) = promotions.filter(|it| it.bytes() > 0) {
+            self.hold = None;
             read_requested(server, &mut fetches);
             self.with_latches(shards, move |_, ks| {
                 request
@@ -92,6 +95,7 @@ impl Attempt<'_> {
                 Ok(())
             })?;
         }
+        self.hold_writes_if_needed(&index);
         Ok(Fetched { sources, is_view_current: extended.is_none() })
     }
 
@@ -129,14 +133,21 @@ impl Attempt<'_> {
         shards: ShardSet,
         mut f: impl FnMut(&Server, &mut Keyspace<'_>) -> Result<R, Stop> + Send + 'static,
     ) -> Result<R, CommandError> {
+        let is_locked_out = Arc::new(AtomicBool::new(false));
+        let has_met_lock = is_locked_out.clone();
         let ticket = on_worker(self.server, move |executor| {
             let server = executor.server.clone();
             match executor.with_shards(&shards, |it| f(&server, &mut it.keyspace(SEARCH_DB)))? {
                 Err(Stop::Reject(error)) => Ok(Err(*error)),
-                result => result.map(Ok),
+                result => {
+                    result.map(Ok).inspect_err(|_| has_met_lock.store(true, Ordering::Relaxed))
+                }
             }
         });
-        let result = ticket.wait_while(|| self.poll().is_ok());
+        let result = ticket.wait_while(|| {
+            self.hold.take_if(|_| is_locked_out.load(Ordering::Relaxed));
+            self.poll().is_ok()
+        });
         result.unwrap_or_else(|| Err(self.stop.take().unwrap_or_else(cancelled)))
     }
 }

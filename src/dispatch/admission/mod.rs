@@ -255,7 +255,7 @@ fn check_delays(call: &mut Call<'_>, restrictions: Restrictions) -> CommandResul
     Ok(())
 }
 
-/// Returns `true` if the command may write a key of a search index whose queue is full.
+/// Returns `true` if the command may write a key of a search index that delays its writers.
 fn waits_for_indexer(call: &Call<'_>) -> bool {
     let search = &call.server().search;
     let is_delayed = |(_, command, args): (u16, &Command, Args<'_>)| match command.spec.run {

@@ -57,6 +57,8 @@ pub struct Index {
     pub(super) queue: Mutex<Queue>,
     /// A copy of [`Queue::bytes`].
     queued_bytes: AtomicUsize,
+    /// The number of queries for which the writers must wait.
+    pub(super) write_holds: AtomicUsize,
     /// Counts the changes of `queue`. It is written under that lock.
     sequence: AtomicU64,
     published: ArcSwap<Snapshot>,
@@ -134,6 +136,7 @@ impl Index {
             writer: Mutex::default(),
             scan: Some(Scan::default()).into(),
             has_scan_task: false.into(),
+            write_holds: 0.into(),
             excludes_keys: false.into(),
             failures: Mutex::default(),
             cursors: Mutex::default(),

@@ -32,7 +32,7 @@ pub use self::entries::{Entries, MERGE_COMMAND};
 pub use self::flushes::cover_all_slots;
 pub use self::index::{Failures, Index, Snapshot};
 use self::prefixes::Prefixes;
-pub use self::reader::{Loads, ReadGuard, Reader, Version};
+pub use self::reader::{Loads, ReadGuard, Reader, Version, WriteHold};
 pub use self::scan::ScanProgress;
 pub use self::stored::{JsonType, LOAD_BATCH_KEYS, Stored, read_sources};
 
@@ -54,7 +54,7 @@ pub struct SearchIndexes {
     /// The indexes whose first scan follows a load. Some of them may have finished it.
     rebuilding: Mutex<Vec<Weak<Index>>>,
     json: JsonType,
-    /// The number of indexes whose queue is full.
+    /// The number of indexes whose queue is full, plus that of the [`WriteHold`]s.
     backlogged: Arc<AtomicUsize>,
     /// A copy of the setting.
     maxmemory: AtomicU64,
@@ -180,8 +180,11 @@ impl SearchIndexes {
 
     /// Returns `true` if a write to this key must wait. `None` stands for any key.
     pub fn delays_write(&self, key: Option<&[u8]>) -> bool {
-        let is_full = |index: &Arc<Index>| index.queued_bytes() >= self.queue_bytes_max();
-        // The indexer reads this after it has emptied a queue.
+        let is_full = |index: &Arc<Index>| {
+            index.queued_bytes() >= self.queue_bytes_max()
+                || index.write_holds.load(Ordering::SeqCst) > 0
+        };
+        // The indexer reads this after it has emptied a queue, and when it is woken.
         self.indexer.has_waiters.store(true, Ordering::SeqCst);
         match key {
             Some(key) => self.prefixes.load().covering(key).any(is_full),

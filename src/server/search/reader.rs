@@ -1,10 +1,12 @@
 //! Gives a running query the documents of its view, although writers continue.
 //!
 //! Every commit tells the readers of an index which keys it has changed. A query that needs such a
-//! key starts again, and then has writers copy each document before they change it.
+//! key starts again, and then has writers copy each document before they change it. If the copies
+//! outgrow their limit, the next attempt makes the writers wait.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use tsubame_base::sys::TemporaryMemory;
@@ -63,6 +65,13 @@ pub struct ReadGuard<'a> {
     store: &'a Store,
 }
 
+/// Delays new writes to the documents of an index until it is dropped. Its owner must not wait for a
+/// device, a lock or another node.
+pub struct WriteHold<'a> {
+    indexes: &'a SearchIndexes,
+    index: Arc<Index>,
+}
+
 impl Loads {
     pub fn add(&mut self, keys: &[&[u8]], selection: &Selection) {
         if self.selection.as_ref() != Some(selection) {
@@ -105,6 +114,20 @@ impl SearchIndexes {
         }
         ReadGuard { reader, index: index.clone(), store }
     }
+
+    pub fn hold_writes(&self, index: &Arc<Index>) -> WriteHold<'_> {
+        index.write_holds.fetch_add(1, Ordering::SeqCst);
+        self.backlogged.fetch_add(1, Ordering::SeqCst);
+        WriteHold { indexes: self, index: index.clone() }
+    }
+}
+
+impl Drop for WriteHold<'_> {
+    fn drop(&mut self) {
+        self.index.write_holds.fetch_sub(1, Ordering::SeqCst);
+        self.indexes.backlogged.fetch_sub(1, Ordering::SeqCst);
+        self.indexes.indexer.wake();
+    }
 }
 
 impl Drop for ReadGuard<'_> {
@@ -134,6 +157,11 @@ impl Reader {
             _ => Version::Lost,
         };
         keys.iter().map(version).collect()
+    }
+
+    /// Returns `true` if it has wanted copies, and has run short of room for them.
+    pub fn has_overflowed(&self) -> bool {
+        self.expected.selection.is_some() && self.state.lock().is_full
     }
 
     /// The caller has locked the queue, and takes the view before it unlocks that.

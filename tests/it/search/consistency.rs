@@ -148,6 +148,36 @@ fn queries_see_whole_transactions() {
     });
 }
 
+/// The documents are three times as large as what a query may copy.
+#[test]
+fn query_succeeds_while_writers_outrun_its_copies() {
+    let (server, is_done) = (&start(&["--proto-max-bulk-len", "1mb"]), &AtomicBool::new(false));
+    let (client, padding) = (&mut server.client(), "p".repeat(1000));
+    run(client, &[CREATE]);
+    for key in 0..3000 {
+        client.call(&["HSET", &format!("d:{key}"), "balance", "1", "padding", &padding]);
+    }
+    let transfers = |first: usize| {
+        let changes = (first..first + 20)
+            .map(|key| format!("HINCRBY d:{key} balance {}\r\n", [1, -1][key % 2]));
+        format!("MULTI\r\n{}EXEC\r\n", String::from_iter(changes))
+    };
+    let round = &String::from_iter((0..3000).step_by(20).map(transfers));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let writer = &mut server.client();
+            while !is_done.load(Ordering::Relaxed) {
+                writer.send_raw(round.as_bytes()).expect("sent");
+                (0..150 * 22).for_each(|_| _ = writer.read().expect("a reply"));
+            }
+        });
+        let line = "FT.AGGREGATE i * LOAD 2 balance padding GROUPBY 0 REDUCE SUM 1 @balance AS sum";
+        let replies = [(); 3].map(|()| call(client, line));
+        is_done.store(true, Ordering::Relaxed);
+        assert!(replies.iter().all(|it| it.contains(r#"["sum", "3000"]"#)), "{replies:?}");
+    });
+}
+
 #[test]
 fn scan_takes_in_concurrent_writes_and_further_fields() {
     let server = start(&[]);
