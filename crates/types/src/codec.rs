@@ -3,7 +3,9 @@
 use std::cell::RefCell;
 
 use tsubame_base::sys::{TemporaryMemory, size_class};
-use zstd::zstd_safe::{self, CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat};
+use zstd::zstd_safe::{
+    self, CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat, zstd_sys,
+};
 
 /// The level without a trained dictionary. Level 3 saves less than 1% more on a node.
 const LEVEL: i32 = 1;
@@ -18,6 +20,47 @@ type Context<T> = RefCell<Option<(T, TemporaryMemory)>>;
 thread_local! {
     static COMPRESSION: Context<CCtx<'static>> = const { RefCell::new(None) };
     static DECOMPRESSION: Context<DCtx<'static>> = const { RefCell::new(None) };
+}
+
+/// Trains a dictionary of at most `bytes_max` on the concatenated `samples` with these lengths. It
+/// is empty if the samples are few or uniform.
+///
+/// # Panics
+/// If the lengths do not add up to that of `samples`.
+#[expect(unsafe_code, reason = "`zstd` wraps only the trainer that searches for its parameters")]
+pub fn train_dictionary(samples: &[u8], lens: &[usize], bytes_max: usize) -> Vec<u8> {
+    assert_eq!(
+        lens.iter().try_fold(0, |sum: usize, len| sum.checked_add(*len)),
+        Some(samples.len())
+    );
+    // The search takes ten times as long, and changes the compressed size by about 1%.
+    let parameters = zstd_sys::ZDICT_fastCover_params_t {
+        k: bytes_max.min(512) as u32,
+        d: 8,
+        f: 18,
+        accel: 4,
+        steps: 0,
+        nbThreads: 0,
+        splitPoint: 1.0,
+        shrinkDict: 0,
+        shrinkDictMaxRegression: 0,
+        zParams: zstd_sys::ZDICT_params_t { compressionLevel: 0, notificationLevel: 0, dictID: 0 },
+    };
+    let mut content = vec![0; bytes_max];
+    // SAFETY: the output has `bytes_max` bytes, and the assertion covers the input.
+    let len = unsafe {
+        zstd_sys::ZDICT_trainFromBuffer_fastCover(
+            content.as_mut_ptr().cast(),
+            bytes_max,
+            samples.as_ptr().cast(),
+            lens.as_ptr(),
+            lens.len() as u32,
+            parameters,
+        )
+    };
+    // An error code is close to `usize::MAX`.
+    content.truncate(if len > bytes_max { 0 } else { len });
+    content
 }
 
 /// Returns the payload for `text`, or `None` if compression fails. It can refer to the bytes of
@@ -110,6 +153,17 @@ fn with_decompression<R>(work: impl FnOnce(&mut DCtx<'static>) -> R) -> R {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn training_accepts_any_number_of_samples() {
+        let train = |count: usize| {
+            let texts = Vec::from_iter((0..count).map(|n| format!("record {n};").repeat(n % 40)));
+            let (bytes, lens) = (texts.concat(), Vec::from_iter(texts.iter().map(String::len)));
+            train_dictionary(bytes.as_bytes(), &lens, bytes.len() / 8).len()
+        };
+        let lens = Vec::from_iter((0..40).map(train));
+        assert!(lens[0] == 0 && lens[39] > 0, "{lens:?}");
+    }
 
     #[test]
     fn prefixes_and_dictionaries_can_alternate_on_one_thread() {

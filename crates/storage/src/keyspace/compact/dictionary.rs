@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use tsubame_types::codec;
-use zstd::zstd_safe::{self, CDict, DDict};
+use zstd::zstd_safe::{CDict, DDict};
 
 const LEVEL: i32 = 3;
 const DICTIONARY_BYTES_MAX: usize = 64 << 10;
@@ -72,14 +72,11 @@ impl Dictionary {
 }
 
 impl Codec {
-    /// Trains a dictionary on the concatenated `samples` with these lengths. That takes about a
-    /// tenth of a second for each megabyte.
+    /// Trains a dictionary on the concatenated `samples` with these lengths. That takes about
+    /// 15 ms for each megabyte.
     pub(super) fn train(samples: &[u8], lens: &[usize]) -> Self {
-        let mut content = Vec::with_capacity(DICTIONARY_BYTES_MAX.min(samples.len() / 8));
-        // Training fails if the samples are few or uniform. They then need no dictionary.
-        if zstd_safe::train_from_buffer(&mut content, samples, lens).is_err() {
-            content.clear();
-        }
+        let content =
+            codec::train_dictionary(samples, lens, DICTIONARY_BYTES_MAX.min(samples.len() / 8));
         let dictionary = Arc::new(Dictionary {
             prepared: DDict::create(&content),
             values: AtomicI64::new(0),
