@@ -35,16 +35,15 @@ pub fn compress(input: &[u8], out: &mut Vec<u8>) -> bool {
 /// Compresses with a hash table of `N` three-byte sequences. `N` must be a power of two.
 fn compress_with<const N: usize>(input: &[u8], out: &mut Vec<u8>, end_max: usize) -> bool {
     let shift = 32 - N.trailing_zeros();
-    // Stores the position plus one, so that zero means empty.
+    // An unused entry refers to the start. Checking for that would be an unpredictable branch.
     let mut table = [0u32; N];
     let (mut at, mut literals, mut last_gain) = (0, 0, 0);
     while let Some(&[a, b, c]) = input.get(at..at + MATCH_MIN) {
         let hash = u32::from_le_bytes([a, b, c, 0]).wrapping_mul(0x9E37_79B1) >> shift;
-        let candidate = std::mem::replace(&mut table[hash as usize], at as u32 + 1) as usize;
-        let distance = (at + 1).wrapping_sub(candidate);
-        if candidate == 0
-            || distance > DISTANCE_MAX
-            || input[candidate - 1..][..MATCH_MIN] != [a, b, c]
+        let candidate = std::mem::replace(&mut table[hash as usize], at as u32) as usize;
+        let distance = at - candidate;
+        if input[candidate..candidate + MATCH_MIN] != [a, b, c]
+            || !(1..=DISTANCE_MAX).contains(&distance)
         {
             // Skip ahead faster after a long run without a gain.
             at += 1 + (at - last_gain) / 64;
@@ -53,7 +52,7 @@ fn compress_with<const N: usize>(input: &[u8], out: &mut Vec<u8>, end_max: usize
             }
             continue;
         }
-        let ahead = input[at..].iter().zip(&input[candidate - 1..]).take(MATCH_MAX);
+        let ahead = input[at..].iter().zip(&input[candidate..]).take(MATCH_MAX);
         let len = ahead.take_while(|(a, b)| a == b).count();
         write_literals(&input[literals..at], out);
         write_match(distance - 1, len - 2, out);

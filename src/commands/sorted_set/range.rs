@@ -375,7 +375,7 @@ fn zrangestore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if let Some(set) = cx.ks.read::<Zset>(&source)? {
         let entries = set.iter(query.ranks(set));
         offload_if_expensive(entries.len() * STEPS_PER_UPDATE, cx.can_offload)?;
-        result.convert_for_size_hint(entries.len(), 0, limits);
+        result = Zset::with_size_hint(entries.len(), 0, limits);
         for (member, score) in entries {
             result.insert(score, member.bytes(&mut itoa::Buffer::new()), limits);
         }
