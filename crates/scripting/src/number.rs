@@ -31,6 +31,19 @@ pub(super) fn format_general(out: &mut Vec<u8>, number: f64, precision: usize) {
     {
         return out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
     }
+    // The shortest text that round-trips is much cheaper, and equal if it needs no rounding.
+    if precision <= f64::DIGITS as usize && (1e-4..1e15).contains(&number.abs()) {
+        let start = out.len();
+        write!(out, "{number}").expect("writing to a Vec");
+        if out.len() - start <= precision {
+            return;
+        }
+        out.truncate(start);
+    }
+    format_rounded(out, number, precision);
+}
+
+fn format_rounded(out: &mut Vec<u8>, number: f64, precision: usize) {
     let text = format!("{number:.*e}", precision - 1);
     let (mantissa, exponent) = text.split_once('e').expect("scientific notation has an exponent");
     let exponent: i32 = exponent.parse().expect("exponent is a decimal integer");
@@ -82,6 +95,15 @@ mod tests {
             (f64::NAN, "nan"),
         ] {
             assert_eq!(text(|out| format_argument(out, number)), expected);
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn shortcuts_agree_with_rounding(digits: i32, shift in 0..31, exponent in -12..9, precision in 1..18usize) {
+            let number: f64 = format!("{}e{exponent}", digits >> shift).parse().unwrap();
+            let rounded = text(|out| format_rounded(out, number, precision));
+            assert_eq!(text(|out| format_general(out, number, precision)), rounded);
         }
     }
 

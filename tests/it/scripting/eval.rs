@@ -581,3 +581,18 @@ fn abandoned_attempt_leaves_the_cjson_settings_unchanged() {
     assert_eq!(eval(client, script, &[], &[]), ":14");
     assert_eq!(eval(client, "return cjson.encode(3.14159)", &[], &[]), "\"3.14159\"");
 }
+
+/// `string.format` and a trailing space bypass the shortcuts of `numbers.h`.
+#[test]
+fn integers_convert_as_with_sprintf_and_strtod() {
+    let script = "for exponent = -2, 20 do for _, step in ipairs({-1, -0.5, 0, 1}) do \
+          for _, n in ipairs({10 ^ exponent + step, -(10 ^ exponent + step), step / 0}) do \
+            assert('' .. n == string.format('%.14g', n), n) \
+            local text = string.format('%.0f', n) \
+            assert(n ~= n or tonumber(text) == tonumber(text .. ' '), text) \
+        end end end \
+        for _, text in ipairs({'', '007', '0x10', '1e2', '1.', '12a'}) do \
+          assert(tonumber(text) == tonumber(text .. ' '), text) \
+        end return 1";
+    assert_eq!(eval(&mut start("1", &[]).client(), script, &[], &[]), ":1");
+}

@@ -9,7 +9,7 @@ use std::marker::PhantomData;
 use std::mem::{align_of, needs_drop, size_of};
 use std::ptr;
 
-use mlua::ffi;
+use mlua_sys as ffi;
 
 use super::state::Shared;
 

@@ -4,7 +4,7 @@
 
 use std::ffi::c_int;
 
-use mlua::ffi;
+use mlua_sys as ffi;
 
 use super::frame::{Frame, LuaType, Raised};
 

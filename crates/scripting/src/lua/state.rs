@@ -7,7 +7,7 @@ use std::ffi::{CStr, c_int, c_void};
 use std::ptr::NonNull;
 use std::time::{Duration, Instant};
 
-use mlua::ffi;
+use mlua_sys as ffi;
 use tsubame_base::sys::CapacityCheck;
 
 use super::bytecode;
