@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 use tsubame_cluster::NodeId;
 
 use super::Consensus;
@@ -112,29 +113,27 @@ impl Consensus {
     /// Checks this node's own client address while that of its primary fails. Only a replication
     /// link reveals a stalled proxy, so nodes that share the fault would otherwise take turns.
     pub(super) async fn run_own_port_check(self: Arc<Self>) {
-        let is_needed = |state: &State| {
-            let primary = state.record().map(|it| it.primary.member.node);
-            primary.is_some_and(|node| {
-                let fault = state.answers.get(&node).and_then(|it| it.0.fault);
-                state.health.probes.contains(&node) || fault == Some(Fault::ClientPort)
-            })
+        let if_needed = |state: &State| {
+            let primary = state.record()?.primary.member.node;
+            let fault = state.answers.get(&primary).and_then(|it| it.0.fault);
+            (state.health.probes.contains(&primary) || fault == Some(Fault::ClientPort))
+                .then_some((state.view.me, Duration::from_millis(state.view.timeout_ms / 2)))
         };
         loop {
-            let due = |state: &State| {
-                (is_needed(state) || state.health.is_own_port_stalled)
-                    .then_some((state.view.me, Duration::from_millis(state.view.timeout_ms / 2)))
-            };
-            let (me, time_limit) = self.wait_for(due).await;
+            let (me, time_limit) = self.wait_for(if_needed).await;
             let is_stalled = match self.transport.client_address(me) {
-                // Behind NAT, a healthy node may be unable to connect to its own address.
+                // A NAT or proxy may refuse the connections of a healthy node to its own address.
                 Some(address) if self.transport.probe(me, time_limit).await => {
-                    tokio::time::timeout(time_limit, self.host.greet(address)).await != Ok(true)
+                    timeout(time_limit, self.host.greet(address)).await.is_err()
                 }
                 _ => false,
             };
             self.state.lock().health.is_own_port_stalled =
                 is_stalled && !self.host.is_paused() && !self.host.has_long_command();
-            tokio::time::sleep(time_limit / 2).await;
+            sleep(time_limit / 2).await;
+            if timeout(time_limit, self.wait_for(if_needed)).await.is_err() {
+                self.state.lock().health.is_own_port_stalled = false;
+            }
         }
     }
 
@@ -262,7 +261,7 @@ impl Consensus {
                     self.publish(&mut state);
                 }
             }
-            tokio::time::sleep(Duration::from_millis(INTERVAL_MS_MAX)).await;
+            sleep(Duration::from_millis(INTERVAL_MS_MAX)).await;
         }
     }
 

@@ -22,7 +22,7 @@ pub struct Report {
     pub is_leader: bool,
     /// Another node that has reported in its last heartbeat that it is the leader.
     pub other_leader: Option<NodeId>,
-    /// The duration of the last write to the Raft log, or 0 if this node is not a voter.
+    /// The shorter of the last two writes to the Raft log, or 0 if this node is not a voter.
     pub save_ms: u64,
     pub lease_ms: u64,
     /// The system clock minus the clock of the shard.

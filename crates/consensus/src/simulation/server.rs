@@ -348,7 +348,7 @@ impl Host for Server {
         (data.primary_link.is_some() && !data.has_aof_error).then_some(offset)
     }
 
-    fn greet(&self, (ip, _): (String, u16)) -> BoxFuture<'_, bool> {
+    fn greet(&self, (ip, _): (String, u16)) -> BoxFuture<'_, ()> {
         Box::pin(async move { env::greet(&ip).await })
     }
 

@@ -88,8 +88,8 @@ pub(crate) async fn probe_port(_: Option<IpAddr>, (ip, _): (String, u16)) -> io:
 }
 
 /// Exchanges a request and its reply with a client port.
-pub(crate) async fn greet(ip: &str) -> bool {
-    connect(ip, Port::Client).await.is_ok()
+pub(crate) async fn greet(ip: &str) {
+    _ = connect(ip, Port::Client).await;
 }
 
 pub(crate) fn ip_of(machine: usize) -> IpAddr {
