@@ -67,8 +67,8 @@ pub(super) struct Attempt<'a> {
     losses: u32,
     pub loads: Loads,
     pub reading: Option<ReadGuard<'a>>,
-    /// The copies of an earlier attempt have outgrown their limit.
-    needs_hold: bool,
+    /// The copies of an earlier attempt have outgrown their limit, so writers wait until this time.
+    hold_until: Option<Instant>,
     pub hold: Option<WriteHold<'a>>,
     /// What a coordinator has sent to the shards.
     pub cluster_query: Option<Arc<ClusterQuery>>,
@@ -212,7 +212,7 @@ impl<'a> Attempt<'a> {
             losses: 0,
             loads: Loads::default(),
             reading: None,
-            needs_hold: false,
+            hold_until: None,
             hold: None,
             cluster_query: None,
             is_profiled: false,
@@ -248,7 +248,11 @@ impl<'a> Attempt<'a> {
                 Err(error) => return Err(error),
             }
             self.hold = None;
-            self.needs_hold |= self.reading.as_ref().is_some_and(|it| it.reader.has_overflowed());
+            if self.hold_until.is_none()
+                && self.reading.as_ref().is_some_and(|it| it.reader.has_overflowed())
+            {
+                self.hold_until = Instant::now().checked_add(Duration::from_millis(self.busy_ms()));
+            }
             self.losses += u32::from(std::mem::take(&mut self.has_changes));
             if self.losses == LOSSES_MAX {
                 return Err(error(
@@ -427,7 +431,7 @@ impl<'a> Attempt<'a> {
     }
 
     pub(super) fn hold_writes_if_needed(&mut self, index: &Arc<Index>) {
-        if self.needs_hold && self.hold.is_none() {
+        if self.hold.is_none() && self.hold_until.is_some_and(|end| Instant::now() < end) {
             self.hold = Some(self.server.search.hold_writes(index));
         }
     }
@@ -522,12 +526,16 @@ impl<'a> Attempt<'a> {
             0 => u64::MAX,
             timeout_ms => timeout_ms,
         };
-        let busy_ms = (config.busy_reply_threshold.get().max(0) as u64).max(1000);
         Duration::from_millis(if self.is_transaction() {
-            timeout_ms.min(busy_ms)
+            timeout_ms.min(self.busy_ms())
         } else {
             timeout_ms
         })
+    }
+
+    /// Returns for how long a query may delay other clients.
+    fn busy_ms(&self) -> u64 {
+        (self.server.config.busy_reply_threshold.get().max(0) as u64).max(1000)
     }
 
     /// Returns the catalog after the running transaction, if that has flushed the database.
@@ -551,6 +559,7 @@ impl Host for Attempt<'_> {
     }
 
     fn poll(&mut self) -> Result<(), Error> {
+        self.hold.take_if(|_| self.hold_until <= Some(Instant::now()));
         let reason = match self.place {
             Place::Worker(_) => Stop::Offload.into(),
             Place::Pool(completion) if completion.is_abandoned() => cancelled(),
