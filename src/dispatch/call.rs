@@ -31,6 +31,8 @@ pub(super) struct Call<'a> {
     pub cost: Cost,
     /// In an `EXEC`, the index of its first key among the current keys, if that is known.
     pub first_key: Option<u32>,
+    /// See [`RetryState::latch_waits`](crate::server::RetryState::latch_waits).
+    pub latch_waits: u8,
 }
 
 /// Where a call comes from.
@@ -86,7 +88,17 @@ impl<'a> Call<'a> {
         out: &'a mut Vec<u8>,
         origin: Origin,
     ) -> Self {
-        Self { executor, client, command, args, out, origin, cost: Cost::Unknown, first_key: None }
+        Self {
+            executor,
+            client,
+            command,
+            args,
+            out,
+            origin,
+            cost: Cost::Unknown,
+            first_key: None,
+            latch_waits: 0,
+        }
     }
 
     #[inline]

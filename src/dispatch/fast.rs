@@ -72,7 +72,12 @@ pub fn run_fast(
         // Every move to a fiber for an offload counts, although this one needs no further round.
         executor.stats.parked.add(is_expensive.into());
         let locks = Default::default();
-        client.set_retry_state(RetryState { locks, is_expensive, needs_fiber: is_expensive });
+        client.set_retry_state(RetryState {
+            locks,
+            is_expensive,
+            needs_fiber: is_expensive,
+            latch_waits: 0,
+        });
         return None;
     }
     let ticks = call.record(result, start, reply_start);

@@ -109,6 +109,7 @@ fn start_or_resume(call: &mut Call<'_>) -> Result<(), Stop> {
     };
     if let Some(retry) = retry {
         call.executor.effects.locks = retry.locks;
+        call.latch_waits = retry.latch_waits;
         call.cost = if retry.is_expensive { Cost::Expensive } else { Cost::Unknown };
     }
     call.client.set_last_command(Some(call.command));
@@ -186,9 +187,10 @@ fn handle_stop(call: &mut Call<'_>, stop: Stop) -> Result<(), WaitReason> {
     }
     let (locks, is_expensive) = (call.executor.take_lock_set(), call.cost == Cost::Expensive);
     let needs_fiber = is_expensive || reason == WaitReason::Fiber;
-    if locks.is_some() || needs_fiber {
+    let latch_waits = call.latch_waits;
+    if locks.is_some() || needs_fiber || latch_waits > 0 {
         let locks = locks.unwrap_or_default();
-        call.client.set_retry_state(RetryState { locks, is_expensive, needs_fiber });
+        call.client.set_retry_state(RetryState { locks, is_expensive, needs_fiber, latch_waits });
     }
     Err(reason)
 }

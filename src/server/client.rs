@@ -244,6 +244,8 @@ pub struct RetryState {
     pub is_expensive: bool,
     /// It must run as a transaction.
     pub needs_fiber: bool,
+    /// The attempts that a busy latch has ended, if it latches shards one after the other.
+    pub latch_waits: u8,
 }
 
 /// The records that a client's next commands need from tiered storage.

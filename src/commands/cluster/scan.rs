@@ -18,7 +18,7 @@ use tsubame_storage::keyspace::key_slot;
 use tsubame_types::table::hash_bytes;
 
 use super::{cluster, slot_arg, slot_len};
-use crate::commands::generic::{ScanOptions, pattern_slot, scan_tables};
+use crate::commands::generic::{ScanOptions, ScanPage, pattern_slot, scan_tables};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, KeyFlags, KeySpec,
     ManualCx, Run, scan_args,
@@ -153,11 +153,11 @@ fn clusterscan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let only_slot = only_slot.or(match_slot);
     let current_slot = start.map_or(0, |scan_cursor| scan_cursor.slot);
     if is_contradictory || only_slot.is_some_and(|slot| slot < current_slot) {
-        return reply_with_keys(cx, None, &[]);
+        return reply_with_keys(cx, None, &ScanPage::default());
     }
     let first = only_slot.unwrap_or(current_slot);
     let Some(scan_cursor) = start.filter(|scan_cursor| scan_cursor.slot == first) else {
-        return reply_with_keys(cx, Some(ScanCursor::start_of(first)), &[]);
+        return reply_with_keys(cx, Some(ScanCursor::start_of(first)), &ScanPage::default());
     };
     // The exclusive end of the slots to scan.
     let end = match only_slot {
@@ -170,7 +170,7 @@ fn clusterscan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
                 .max(first + 1)
         }
     };
-    let mut keys = Vec::new();
+    let mut keys = ScanPage::default();
     let (slot, position) = scan_tables(
         cx,
         usize::from(first)..usize::from(end),
@@ -204,14 +204,10 @@ fn first_nonempty_slot(cx: &mut ManualCx<'_>, slots: Range<usize>) -> Result<usi
 fn reply_with_keys(
     cx: &mut ManualCx<'_>,
     next: Option<ScanCursor>,
-    keys: &[Vec<u8>],
+    keys: &ScanPage,
 ) -> CommandResult {
     let cursor = next.map_or_else(|| "0".to_owned(), ScanCursor::encode);
-    let reply = &mut cx.reply;
-    reply.array(2);
-    reply.bulk_str(&cursor);
-    reply.array(keys.len());
-    keys.iter().for_each(|name| reply.bulk(name));
+    keys.write_reply(&cursor, &mut cx.reply);
     Ok(())
 }
 

@@ -12,7 +12,7 @@ mod wait;
 
 use super::CommandSpec;
 pub(crate) use object::encoding_of;
-pub(super) use scan::{ScanOptions, pattern_slot, scan_tables};
+pub(super) use scan::{ScanOptions, ScanPage, pattern_slot, scan_tables};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     delete::COMMANDS,

@@ -5,7 +5,7 @@ use std::ops::Range;
 use rand::Rng;
 use tsubame_base::Identity;
 use tsubame_base::glob;
-use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_base::protocol::{Args, Reply, RespVersion, escape_arg};
 use tsubame_base::shard::{SLOTS, ShardSet};
 use tsubame_cluster::SlotSet;
 use tsubame_storage::keyspace::{Entry, ExpiryPolicy, Key, Keyspace, key_slot};
@@ -75,6 +75,9 @@ const COUNT_MAX: usize = 20_000;
 /// many keys.
 const SECTION_LEN_MAX: usize = 32;
 
+/// The initial capacity of a page, which suffices for the default COUNT.
+const PAGE_BYTES: usize = 1024;
+
 /// The low bits of a SCAN cursor are a position in a table. The bits above are the table's number.
 const POSITION_BITS: u32 = PAGE_CURSOR_BITS;
 
@@ -91,6 +94,30 @@ pub(in crate::commands) struct ScanOptions<'a> {
     count: usize,
     /// The TYPE filter, which is a valid type name.
     kind: Option<&'static str>,
+}
+
+/// The names that one call has found, as bulk strings.
+#[derive(Default)]
+pub(in crate::commands) struct ScanPage {
+    count: usize,
+    encoded: Vec<u8>,
+}
+
+impl ScanPage {
+    pub(in crate::commands) fn write_reply(&self, cursor: &str, reply: &mut Reply<'_>) {
+        reply.array(2);
+        reply.bulk_str(cursor);
+        reply.array(self.count);
+        reply.raw(&self.encoded);
+    }
+
+    fn push(&mut self, name: &[u8]) {
+        if self.count == 0 {
+            self.encoded.reserve(PAGE_BYTES);
+        }
+        self.count += 1;
+        Reply::new(&mut self.encoded, RespVersion::Resp2).bulk(name);
+    }
 }
 
 impl<'a> ScanOptions<'a> {
@@ -161,17 +188,11 @@ fn scan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         Some(slot) => slot + 1,
         None => tables,
     };
-    let mut found = Vec::new();
+    let mut found = ScanPage::default();
     (table, position) = scan_tables(cx, table..end, position, &options, &mut found)?;
     let is_done = table >= end;
     let cursor = if is_done { 0 } else { (table as u64) << POSITION_BITS | position };
-    let reply = &mut cx.reply;
-    reply.array(2);
-    reply.bulk_str(&cursor.to_string());
-    reply.array(found.len());
-    for name in found {
-        reply.bulk(&name);
-    }
+    found.write_reply(itoa::Buffer::new().format(cursor), &mut cx.reply);
     Ok(())
 }
 
@@ -182,7 +203,7 @@ pub(in crate::commands) fn scan_tables(
     tables: Range<usize>,
     mut position: u64,
     options: &ScanOptions<'_>,
-    found: &mut Vec<Vec<u8>>,
+    found: &mut ScanPage,
 ) -> Result<(usize, u64), CommandError> {
     let Range { start: mut table, end } = tables;
     let (store, mut visited) = (&cx.server.engine.store, 0);
@@ -262,7 +283,7 @@ fn scan_table(
     ks: &mut Keyspace<'_>,
     (number, mut position): (usize, u64),
     options: &ScanOptions<'_>,
-    (visited, found): (&mut usize, &mut Vec<Vec<u8>>),
+    (visited, found): (&mut usize, &mut ScanPage),
 ) -> u64 {
     let (slot, expiry_cutoff_ms) = (number as u16, ks.expiry_cutoff_ms());
     let shard = ks.store.shards.of_slot(slot);
@@ -280,9 +301,10 @@ fn scan_table(
             if options.kind.is_none_or(|kind| entry.kind().name() == kind)
                 && options.matches(entry.key_bytes())
             {
-                let is_live = entry.expires_at_ms().is_none_or(|at| at > expiry_cutoff_ms);
-                let names = if is_live { &mut *found } else { &mut expired };
-                names.push(entry.key_bytes().to_vec());
+                match entry.expires_at_ms().is_none_or(|at| at > expiry_cutoff_ms) {
+                    true => found.push(entry.key_bytes()),
+                    false => expired.push(entry.key_bytes().to_vec()),
+                }
             }
         });
         if position == 0 || *visited >= options.count {

@@ -18,7 +18,32 @@ use crate::server::command::{
 };
 use crate::session::ClientFlags;
 
+/// Each attempt of a command that visits many shards waits this much longer for a busy one.
+const PATIENCE_STEP_US: u64 = 100;
+const PATIENCE_STEPS_MAX: u8 = 20;
+
 impl Call<'_> {
+    /// Prevents starvation of commands such as `SCAN` and `INFO`. They start again after a wait, and
+    /// with many workers, one of their shards is nearly always busy. No latch is held meanwhile.
+    #[cold]
+    fn retry_section(&mut self, set: &ShardSet, mut stop: Stop) -> Result<(), Stop> {
+        let (executor, patience_us) =
+            (&mut *self.executor, PATIENCE_STEP_US * u64::from(self.latch_waits));
+        let start = executor.ticks();
+        while executor.is_in_batch() {
+            if executor.micros(executor.ticks().wrapping_sub(start)) >= patience_us {
+                self.latch_waits = PATIENCE_STEPS_MAX.min(self.latch_waits + 1);
+                break;
+            }
+            std::thread::yield_now();
+            match executor.begin_section(set) {
+                Ok(()) => return Ok(()),
+                Err(next) => stop = next,
+            }
+        }
+        Err(stop)
+    }
+
     /// Runs `f` with the shards of the current keys and of the lock set latched, and then commits.
     #[inline]
     pub(in crate::dispatch) fn with_keys<R>(
@@ -144,7 +169,7 @@ impl LockProvider for Call<'_> {
                 // An earlier attempt may have added keys to the lock set.
                 let mut set: ShardSet = self.executor.shards_of(&self.executor.effects.locks.keys);
                 set.insert_all(wanted);
-                self.executor.begin_section(&set)?;
+                self.executor.begin_section(&set).or_else(|stop| self.retry_section(&set, stop))?;
                 return Ok(self.run_section(run)?);
             }
         };
