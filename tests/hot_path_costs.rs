@@ -225,6 +225,30 @@ fn pipeline_costs_one_read_and_one_write() {
     }
 }
 
+#[test]
+fn pipeline_of_large_values_needs_fewer_reads_than_values() {
+    let mut stream = lock_server();
+    let batch = encode_request(&["SET", "large", &"v".repeat(20_000)]).repeat(3);
+    exchange(&mut stream, &batch, 3 * 5, 50);
+    let (before, _) = syscall_counts(&mut stream);
+    exchange(&mut stream, &batch, 3 * 5, 200);
+    let reads = syscall_counts(&mut stream).0 - before;
+    assert!(reads < 400, "200 pipelines took {reads} reads");
+}
+
+#[test]
+fn scan_does_not_allocate_for_each_key() {
+    let mut stream = lock_server();
+    for key in 100..200 {
+        exchange(&mut stream, &encode_request(&["SET", &format!("s:{key}"), "v"]), 5, 1);
+    }
+    let scan = encode_request(&["SCAN", "0", "MATCH", "s:*", "COUNT", "1000"]);
+    let before = ALLOCATIONS.load(Ordering::Relaxed);
+    exchange(&mut stream, &scan, 17 + 100 * 11, 100);
+    let allocations = ALLOCATIONS.load(Ordering::Relaxed) - before;
+    assert!(allocations < 2000, "100 calls made {allocations} allocations");
+}
+
 /// Modifies the `n`th element.
 fn modify_element(value: &mut Obj, n: usize) {
     let element = format!("element:{n:08}");

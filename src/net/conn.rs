@@ -50,6 +50,8 @@ pub(super) struct Conn {
     /// Input that was received during a blocking command. Reads return it in place of the
     /// socket's, so that a round never has to parse all of it.
     read_ahead: VecDeque<u8>,
+    /// The maximum size of the next read into the input buffer of a round.
+    pub(super) read_bytes: usize,
     /// The parser state for the incomplete request at the start of the query buffer.
     pub(super) resume: Option<Box<PartialRequest>>,
     /// The query buffer holds a request that exceeds the limits for unauthenticated clients, but an
@@ -70,8 +72,8 @@ pub(super) struct Conn {
     pub(super) usage: Usage,
     /// The recent peak size of buffered input.
     pub(super) query_peak: usize,
-    /// Push messages were queued in the output, and the connection waits for its turn to send.
-    pub(super) has_unsent_pushes: bool,
+    /// Push messages or the reply to `WAIT` were queued, and the connection waits for its turn to send.
+    pub(super) is_send_scheduled: bool,
     /// Memory usage without any buffers.
     base_bytes: usize,
     /// The memory usage last reported to the client registry.
@@ -123,6 +125,13 @@ struct Activity {
 /// Memory usage of a connection without TLS and without buffers.
 const CONN_BYTES: usize = size_of::<Conn>() + size_of::<ClientInfo>();
 
+/// Maximum size of one read. A connection with more input continues in a later round. A request
+/// with a 16 KiB value, a common size, fits in one read and is not copied before it is stored.
+pub(super) const READ_BYTES: usize = 32 * 1024;
+
+/// The same for a client that sends large values. Each would otherwise need its own round.
+pub(super) const LARGE_READ_BYTES: usize = 256 * 1024;
+
 /// The initial capacity of a query buffer, and its minimum growth.
 const QUERY_BUFFER_BYTES_MIN: usize = 16 * 1024;
 
@@ -167,6 +176,7 @@ impl Conn {
             read_closed: false,
             query_buffer: Vec::new(),
             read_ahead: VecDeque::new(),
+            read_bytes: READ_BYTES,
             resume: None,
             awaits_auth: false,
             has_fiber_turn: false,
@@ -177,7 +187,7 @@ impl Conn {
             is_in_blocking_command: false,
             usage: Usage::default(),
             query_peak: 0,
-            has_unsent_pushes: false,
+            is_send_scheduled: false,
             reported_memory: 0,
             output: OutputQueue::default(),
             can_send_more: false,
@@ -225,12 +235,18 @@ impl Conn {
         }
         if !rest.is_empty() {
             self.output.push(rest);
-            if self.has_unsent_pushes {
+            if self.is_send_scheduled {
                 return self.send_pending();
             }
         }
         self.publish_output_bytes();
         Ok(())
+    }
+
+    /// Queues `bytes` to be sent with later output. The caller must arrange for that.
+    pub(super) fn queue(&mut self, bytes: &[u8]) {
+        self.output.push(bytes);
+        self.publish_output_bytes();
     }
 
     /// Like [`Conn::send`] for consecutive parts, with one system call.
@@ -292,7 +308,13 @@ impl Conn {
     /// advances.
     #[inline]
     pub(super) fn waits_for_log(&self) -> bool {
-        self.is_held() || self.client.blocked.as_ref().is_some_and(|b| b.wait_target().is_some())
+        self.is_held() || self.is_in_wait()
+    }
+
+    /// Returns `true` if the client is blocked in `WAIT` or `WAITAOF`.
+    #[inline]
+    pub(super) fn is_in_wait(&self) -> bool {
+        self.client.blocked.as_ref().is_some_and(|it| it.wait_target().is_some())
     }
 
     /// Stops holding the output if the durable offset `offset` is far enough. Returns `true` if the
@@ -349,6 +371,16 @@ impl Conn {
             (self.activity, self.activity_ms) = (activity, now_ms);
         }
         now_ms.saturating_sub(self.activity_ms)
+    }
+
+    /// Chooses the size of the next read, after `count` requests with a total of `bytes`.
+    #[inline]
+    pub(super) fn record_requests(&mut self, count: usize, bytes: usize) {
+        // A longer value takes over its query buffer, which saves a copy.
+        let has_large_values =
+            (count * READ_BYTES / 8..count * LARGE_READ_BYTES / 2).contains(&bytes);
+        let wanted = if has_large_values { 2 * bytes } else { 0 };
+        self.read_bytes = wanted.max(self.read_bytes / 8 * 7).clamp(READ_BYTES, LARGE_READ_BYTES);
     }
 
     // Query buffer

@@ -20,6 +20,9 @@ pub(super) const SEND_BYTES_MAX: usize = 1 << 20;
 pub(super) const BATCH_BYTES_MAX: usize = 64 * 1024;
 const BATCH_CHUNKS_MAX: usize = 64;
 
+/// Longer replies are sent at once even if a `WAIT` follows them.
+pub(super) const DEFERRED_BYTES_MAX: usize = 4096;
+
 /// Replies count towards `maxmemory` once the client has been behind for this long.
 const GRACE_MS: u64 = 1000;
 

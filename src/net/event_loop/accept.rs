@@ -14,6 +14,7 @@ use tsubame_transport::socket::{Listener, Socket};
 use super::{EventLoop, FIRST_LISTENER_TOKEN};
 use crate::migration::slots::start_slot_import;
 use crate::net::conn::{Conn, ConnState};
+use crate::net::output_queue::DEFERRED_BYTES_MAX;
 use crate::server::replication::NewReplica;
 use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId, Message, Relay, RelayedClient};
@@ -177,6 +178,12 @@ impl EventLoop {
     pub(super) fn close(&mut self, token: usize) {
         let Some(mut conn) = self.conns.remove(token) else { return };
         let server = self.executor.server.clone();
+        if conn.is_in_wait()
+            || conn.is_send_scheduled && conn.pending_bytes() < 2 * DEFERRED_BYTES_MAX
+        {
+            // These replies may have been deferred.
+            _ = conn.send_pending();
+        }
         if let Some(blocked) = conn.client.blocked.take() {
             // A concurrent attempt to serve the client may still succeed. It is then ordered before
             // the disconnect.

@@ -122,6 +122,7 @@ impl EventLoop {
 
     fn end_wait(&mut self, token: usize, reply: &[u8], served: bool) {
         let conn = &mut self.conns[token];
+        let was_in_wait = conn.is_in_wait();
         let Some(blocked) = conn.client.blocked.take() else { return };
         let blocked_flags = ClientFlags::BLOCKED | ClientFlags::HAS_DEADLINE;
         conn.client.set_flag(blocked_flags, false);
@@ -135,11 +136,18 @@ impl EventLoop {
         if !is_silent {
             self.executor.stats.net_output_bytes.add(reply.len() as u64);
             conn.client.info.record_reply_bytes(reply.len());
-            if conn.send(reply).is_err() {
+            if was_in_wait {
+                conn.queue(reply);
+            } else if conn.send(reply).is_err() {
                 return self.close(token);
             }
         }
-        if conn.is_ready_to_close() {
+        if was_in_wait && !conn.query_buffer.is_empty() && !conn.read_closed {
+            self.schedule_send(token);
+        } else if was_in_wait && !self.send_more(token) {
+            return;
+        }
+        if self.conns[token].is_ready_to_close() {
             return self.close(token);
         }
         self.resume(token, WaitReason::Blocked);

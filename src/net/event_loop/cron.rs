@@ -34,6 +34,7 @@ impl EventLoop {
         let hz = ticks_per_second(&self.executor.server.config);
         self.next_tick_ms = now + 1000 / hz;
         self.pending_listeners.append(&mut self.failed_listeners);
+        self.send_replies_before_waits();
         if self.executor.server.debug.cron_paused.load(Ordering::Relaxed) {
             return;
         }

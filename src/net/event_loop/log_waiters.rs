@@ -48,10 +48,21 @@ impl EventLoop {
         }
     }
 
+    /// Sends the replies that precede a `WAIT` which is still blocked.
+    pub(super) fn send_replies_before_waits(&mut self) {
+        for token in self.log_waiters.clone() {
+            if self.conns.get(token).is_some_and(|it| it.is_in_wait() && it.pending_bytes() > 0) {
+                self.send_more(token);
+            }
+        }
+    }
+
     /// Resumes the clients whose log offset has been reached.
     pub(super) fn check_log_waiters(&mut self) {
         let server = self.executor.server.clone();
-        server.engine.durable_offset.register_waiter(self.executor.worker_id);
+        if !self.log_waiters.is_empty() || server.engine.durable_offset.holds_replies() {
+            server.engine.durable_offset.register_waiter(self.executor.worker_id);
+        }
         let durable_offset = reply_release_offset(&server);
         server.send_committed_messages();
         let mut waiters = std::mem::take(&mut self.log_waiters);

@@ -60,9 +60,6 @@ const WAKE: Token = Token(usize::MAX);
 /// The token of the first listener. Lower tokens belong to connections.
 const FIRST_LISTENER_TOKEN: usize = usize::MAX / 2;
 
-/// Maximum size of one read. A connection with more input continues in a later round. A request
-/// with a 16 KiB value, a common size, fits in one read and is not copied before it is stored.
-const READ_BYTES: usize = 32 * 1024;
 /// Maximum number of connections in a round.
 const CONNS_PER_ROUND_MAX: usize = 128;
 /// The workers divide this many slots for readiness events among themselves, within these limits.
@@ -542,10 +539,13 @@ impl EventLoop {
     /// number of queue entries consumed.
     fn read_ready_conns(&mut self, max: usize) -> usize {
         let mut count = 0;
-        while count < max.min(CONNS_PER_ROUND_MAX) && self.round.input_room() >= READ_BYTES {
+        while count < max.min(CONNS_PER_ROUND_MAX) {
             let Some(token) = self.ready.pop_front() else { break };
-            count += 1;
             match self.conns.get_mut(token) {
+                Some(conn) if conn.read_bytes > self.round.input_room() => {
+                    self.ready.push_front(token);
+                    break;
+                }
                 Some(conn) if conn.state == ConnState::Queued => {
                     if !std::mem::take(&mut conn.has_passed_fence)
                         && conn.is_held()
@@ -562,6 +562,7 @@ impl EventLoop {
                 // Stale queue entry: the connection is closed or in another state.
                 _ => {}
             }
+            count += 1;
         }
         let mut received = std::mem::take(&mut self.received);
         for input in received.drain(..) {
@@ -615,7 +616,7 @@ impl EventLoop {
             let result = if has_buffered_input {
                 conn.read_into_query_buffer()
             } else {
-                self.round.receive(conn, READ_BYTES)
+                self.round.receive(conn)
             };
             self.executor.stats.reads.add(1);
             match result {

@@ -117,10 +117,16 @@ impl EventLoop {
         // concurrent publisher never underestimates the total.
         let is_connected = conn.queue_pushes(bytes).is_ok();
         conn.client.info.release_push(accounted_bytes);
-        if !std::mem::replace(&mut conn.has_unsent_pushes, true) {
+        self.schedule_send(token);
+        is_connected
+    }
+
+    /// Sends the queued output of a connection with its next replies, or after the next rounds.
+    #[inline]
+    pub(super) fn schedule_send(&mut self, token: usize) {
+        if !std::mem::replace(&mut self.conns[token].is_send_scheduled, true) {
             self.pushes.unsent.push_back(token);
         }
-        is_connected
     }
 
     /// Sends queued messages, for as long as this loop iteration has taken since the tick `start`.
@@ -136,10 +142,10 @@ impl EventLoop {
     }
 
     fn send_pushes_of(&mut self, token: usize) {
-        let Some(conn) = self.conns.get_mut(token).filter(|it| it.has_unsent_pushes) else {
+        let Some(conn) = self.conns.get_mut(token).filter(|it| it.is_send_scheduled) else {
             return;
         };
-        conn.has_unsent_pushes = false;
+        conn.is_send_scheduled = false;
         self.executor.stats.writes.add(u64::from(conn.pending_bytes() > 0));
         let is_lost = conn.send_pending().is_err();
         conn.update_memory_usage(&self.executor.server.clients);

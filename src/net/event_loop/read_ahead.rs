@@ -5,8 +5,9 @@
 
 use std::io::ErrorKind;
 
-use super::{EventLoop, READ_BYTES};
+use super::EventLoop;
 use crate::net::conn::ConnState;
+use crate::net::conn::READ_BYTES;
 use crate::server::command::WaitReason;
 
 impl EventLoop {

@@ -172,4 +172,5 @@ fn can_migrate(conn: &Conn) -> bool {
         && conn.pending_bytes() == 0
         && !conn.is_held()
         && !conn.has_fiber_turn
+        && !conn.is_send_scheduled
 }

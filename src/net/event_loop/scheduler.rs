@@ -371,7 +371,7 @@ impl EventLoop {
         self.scheduler.spare_rounds.push(std::mem::replace(&mut self.round, suspended.round));
         let conn = &mut request.conn;
         // It may have missed its turn to send push messages. They are sent below.
-        (conn.has_fiber_turn, conn.has_unsent_pushes) = (false, false);
+        (conn.has_fiber_turn, conn.is_send_scheduled) = (false, false);
         // An interval may have ended while the connection was out of the table.
         conn.usage.take();
         if let Some(missed) = suspended.missed_events {

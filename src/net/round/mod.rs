@@ -41,7 +41,7 @@ pub(super) const REPLY_DELAY_US_MAX: u64 = 200;
 const READ_AHEAD_REQUESTS: usize = 256;
 
 /// Maximum size of the input buffer that the connections of a round share.
-const INPUT_BYTES_MAX: usize = 256 * 1024;
+const INPUT_BYTES_MAX: usize = super::conn::LARGE_READ_BYTES;
 
 /// The input buffer retains this many times the capacity of other buffers.
 const INPUT_RETAINED_FACTOR: usize = 4;

@@ -12,6 +12,7 @@ use super::{ConnOutcome, OUT_BYTES_SOFT_MAX, Round};
 use crate::dispatch::Executor;
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
+use crate::net::output_queue::DEFERRED_BYTES_MAX;
 use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
 
 /// The number of buffers after which replies with shared parts are passed to the socket.
@@ -192,6 +193,11 @@ impl ConnReplies<'_> {
 
     fn send(&self, conn: &mut Conn) -> io::Result<()> {
         match self.shared {
+            // These replies leave with that of the `WAIT`, or at the next cron tick.
+            [] if conn.is_in_wait() && self.range.len() <= DEFERRED_BYTES_MAX => {
+                conn.queue(&self.out[self.range.clone()]);
+                Ok(())
+            }
             [] => conn.send(&self.out[self.range.clone()]),
             _ => self.send_parts(conn),
         }

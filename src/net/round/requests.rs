@@ -25,10 +25,10 @@ impl Round {
         INPUT_BYTES_MAX - self.input_len
     }
 
-    /// Receives at most `max` bytes at the end of the input, for [`Self::commit_input`].
+    /// Receives at the end of the input, for [`Self::commit_input`].
     #[inline]
-    pub(in crate::net) fn receive(&mut self, conn: &mut Conn, max: usize) -> io::Result<usize> {
-        conn.read_into(&mut self.input, self.input_len, max)
+    pub(in crate::net) fn receive(&mut self, conn: &mut Conn) -> io::Result<usize> {
+        conn.read_into(&mut self.input, self.input_len, conn.read_bytes)
     }
 
     pub(in crate::net) fn pipeline_count(&self) -> usize {
@@ -100,7 +100,7 @@ impl Round {
         limits: RequestLimits,
     ) -> usize {
         let (pipeline, table) = (self.pipelines.len() as u32, CommandTable::get());
-        let mut pos = start;
+        let (mut pos, first_request) = (start, self.requests.len());
         let mut error = None;
         let mut failed_at = 0;
         let mut resume = conn.resume.take();
@@ -145,6 +145,7 @@ impl Round {
             }
         }
         conn.resume = resume;
+        conn.record_requests(self.requests.len() - first_request, pos - start);
         if error.is_some() {
             // A request without arguments stands for the error, so that the error is sent after the
             // earlier replies.

@@ -303,6 +303,30 @@ fn wait_in_a_script_counts_replicas_with_the_last_write() {
     wait_until("the replica acknowledges the write", || client.call(&wait) == Reply::Int(1));
 }
 
+#[test]
+fn replies_around_a_wait_take_one_write() {
+    let [primary, _replica] = start_pair(&["--hz", "1"], &[]);
+    let mut stream = TcpStream::connect(("127.0.0.1", primary.port)).expect("connected");
+    let (expected, mut buffer, mut split_count) = (b"+OK\r\n:1\r\n+PONG\r\n", [0; 16], 0);
+    for _ in 0..100 {
+        stream.write_all(b"SET a 1\r\nWAIT 1 0\r\nPING\r\n").expect("sent");
+        let len = stream.read(&mut buffer).expect("replies");
+        stream.read_exact(&mut buffer[len..]).expect("the other replies");
+        assert_eq!(&buffer, expected);
+        split_count += usize::from(len < expected.len());
+    }
+    // A cron tick sends what it finds.
+    assert!(split_count < 30, "{split_count}");
+}
+
+#[test]
+fn replies_before_a_wait_arrive_although_it_never_ends() {
+    let [primary, _replica] = start_pair(&[], &[]);
+    let client = &mut primary.client();
+    client.send_raw(b"INCR a\r\nWAIT 2 0\r\n").expect("sent");
+    assert_eq!(client.read().expect("a reply"), Reply::Int(1));
+}
+
 /// Writes on a replica are never propagated.
 #[test]
 fn wait_and_waitaof_are_rejected_on_a_replica() {

@@ -171,7 +171,7 @@ impl<'a> Workload<'a> {
     pub(super) fn step(&mut self) {
         let group = self.rng.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.rng.random_range(0..29) {
+        match self.rng.random_range(0..30) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -218,7 +218,26 @@ impl<'a> Workload<'a> {
                     &mut self.rng,
                 );
             }
+            29 if has(Feature::Expiry) => self.write_large_values(group),
             _ => {}
+        }
+    }
+
+    /// Checks the order and contents of the replies around a `WAIT`, with large reads and replies.
+    fn write_large_values(&mut self, group: usize) {
+        let key = self.any_key(group, "brief", 1);
+        let value = self.rng.random_range('a'..='u').to_string().repeat(20_000);
+        let commands = [
+            command!["SET", key, value, "PX", 20],
+            command!["WAIT", 1, 1],
+            command!["GET", key],
+            command!["ECHO", value],
+        ];
+        let replies = self.router.send(self.router.owner(group), group, &commands);
+        if let Some([_, wait, Reply::Bulk(read), Reply::Bulk(echo)]) = replies.as_deref() {
+            assert!(matches!(wait, Reply::Int(_) | Reply::Error(_)) && echo == value.as_bytes());
+            // `set_brief_key` appends to the same key.
+            assert!(read.iter().all(|byte| [read[0], b'w'].contains(byte)), "{key} is torn");
         }
     }
 
