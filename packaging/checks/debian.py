@@ -7,7 +7,7 @@ import socket
 import subprocess
 from pathlib import Path
 
-from .support import HERE, IN_NAMESPACES, Client, Skipped, require, run
+from .support import HERE, IN_NAMESPACES, Client, Skipped, assert_notices, require, run
 
 
 def check_unit(_: Path, work: Path) -> None:
@@ -26,6 +26,8 @@ def check_deb(server: Path, work: Path) -> None:
         raise Skipped("only root can install a package")
     environment = os.environ | {"TSUBAME_BINARY": str(server), "DPKG_DEB_COMPRESSOR_TYPE": "none"}
     deb = Path(run(HERE.parent / "scripts/package", "deb", work, env=environment).strip())
+    run("dpkg-deb", "--extract", deb, work / "files")
+    assert_notices(run("zcat", work / "files/usr/share/doc/tsubame/THIRD-PARTY-NOTICES.gz"))
     # Install into an overlay of the host's root, so that all changes are discarded.
     root = work / "root"
     (work / "mnt").mkdir()

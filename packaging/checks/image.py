@@ -14,7 +14,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from .support import AS_ROOT, HERE, IN_NAMESPACES, Client, Skipped, require, run, wait_for
+from .support import AS_ROOT, HERE, IN_NAMESPACES, Client, Skipped, assert_notices, require, run, wait_for
 
 
 def image(server: Path, work: Path) -> Path:
@@ -41,6 +41,7 @@ def unpack_image(server: Path, work: Path, directory: Path) -> None:
 
 def check_image(server: Path, work: Path) -> None:
     files = image(server, work)
+    assert_notices((files / "usr/share/doc/tsubame/THIRD-PARTY-NOTICES").read_text())
     size = sum(path.stat().st_size for path in files.rglob("*") if path.name != "tsubame" and not path.is_symlink())
     assert size < 8 << 20, f"{size} bytes in addition to the server"
     if not IN_NAMESPACES:

@@ -8,7 +8,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from .support import HERE, IN_NAMESPACES, Client, Skipped, require, run, wait_for
+from .support import HERE, IN_NAMESPACES, Client, Skipped, assert_notices, require, run, wait_for
 
 ROOT = HERE.parent
 PACKAGE, RELEASE = ROOT / "scripts/package", ROOT / "scripts/release"
@@ -63,6 +63,7 @@ def check_archive(server: Path, work: Path) -> None:
     run("tar", "-xzf", archive, "-C", prefix, "--strip-components=1")
     for name in ("doc/tsubame/LICENSE", "man/man1/tsubame.1", "zsh/site-functions/_tsubame"):
         assert (prefix / "share" / name).stat().st_size > 0, name
+    assert_notices((prefix / "share/doc/tsubame/THIRD-PARTY-NOTICES").read_text())
     for library in map(Path, re.findall(r"/\S+", run("ldd", prefix / "bin/tsubame"))):
         assert SYSTEM_LIBRARY.fullmatch(library.name), f"the server needs {library}"
         (root / library.parent.relative_to("/")).mkdir(parents=True, exist_ok=True)

@@ -40,6 +40,14 @@ def wait_for(what: str, done, seconds: float = 60) -> None:
         time.sleep(0.05)
 
 
+def assert_notices(text: str) -> None:
+    """Checks for Lua, jemalloc, zstd, Preact, and crates with and without a license file."""
+    for part in ("Lua.org, PUC-Rio", "Jason Evans", "For Zstandard software", "Jason Miller",
+                 "Tokio Contributors", "\nopenraft ", "\nmlua-sys "):
+        assert part in text, f"the license notices lack {part!r}"
+    assert "\nproptest " not in text, "the license notices include a dependency of the tests"
+
+
 class Client:
     """A minimal RESP client without pipelining."""
 
