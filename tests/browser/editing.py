@@ -222,6 +222,25 @@ class EditingTests:
             run_line(page, "select 2")
             expect(run_line(page, "dbsize").locator("pre")).to_have_text("0")
 
+    def test_the_console_asks_before_a_destructive_command(self):
+        with server(self.binary) as (port, address), self.page(address, "console") as page:
+            redis, prompt = Redis(port), page.get_by_role("textbox", name="Command")
+            run_line(page, "set flushall kept")
+            for line in ["flushall", r' "\x46lushDB" async', "shutdown nosave", "function  flush", "ft.dropindex films dd"]:
+                prompt.fill(line)
+                prompt.press("Enter")
+                # A second Enter must not confirm.
+                expect(page.get_by_role("button", name="Cancel")).to_be_focused()
+                page.keyboard.press("Enter")
+                expect(page.locator("dialog")).to_have_count(0)
+            assert redis("GET", "flushall") == b"kept"
+            prompt.fill("flushall")
+            prompt.press("Enter")
+            submit(page, "Run")
+            expect(page.get_by_role("log").locator("pre")).to_have_text(["OK", "OK"])
+            expect(prompt).to_be_focused()
+            assert redis("GET", "flushall") is None
+
     def test_the_console_has_the_focus(self):
         with self.page(section="slow") as page:
             prompt = page.get_by_role("textbox", name="Command")

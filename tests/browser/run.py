@@ -218,15 +218,21 @@ class Tests(BrowsingTests, ClusterTests, EditingTests, GroupTests):
             redis = Redis(port)
             redis("FT.CREATE", "films", "SCHEMA", "title", "TEXT", "year", "NUMERIC")
             redis("HSET", "film:1", "title", "Blade Runner")
-            redis("HSET", "film:2", "title", "Heat")
+            redis("HSET", "film:2", "year", 1995, "title", "Heat")
             redis("HSET", "film:3", "year", "unknown")
             with self.page(address, "search") as page:
                 expect(page.get_by_role("row", name=re.compile("films.*title TEXT.*film:3: Invalid"))).to_be_visible()
+                left = lambda text: page.get_by_text(text, exact=True).bounding_box()["x"]
+                assert left("Heat") == left("Blade Runner") != left("1995")
+                name, schema = (page.get_by_text(text, exact=True).bounding_box() for text in ("films", "title TEXT, year NUMERIC"))
+                assert abs(name["y"] + name["height"] / 2 - schema["y"] - schema["height"] / 2) < 3
+                redis("HSET", "film:1", *(word for n in range(8) for word in (f"field{n}", n)))
                 query = page.get_by_role("searchbox", name="Query")
                 query.fill("blade")
                 query.press("Enter")
                 expect(page.get_by_role("row", name="Heat")).to_have_count(0)
                 expect(page.get_by_role("row", name="Blade Runner")).to_be_visible()
+                expect(page.get_by_role("cell", name="field7 7")).to_be_visible()
                 query.fill("@missing:x")
                 query.press("Enter")
                 expect(page.get_by_text("Unknown field")).to_be_visible()

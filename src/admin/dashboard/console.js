@@ -1,6 +1,6 @@
 // The Console section: runs a command line on the node that owns its keys.
 
-import { Card, ErrorMessage, Loading, html, useEffect, useQuery, useRef, useState } from './dom.js'
+import { Card, Dialog, ErrorMessage, Loading, html, useEffect, useQuery, useRef, useState } from './dom.js'
 import { escape, isPlainText, splitLine } from './escapes.js'
 import { Hints, completions, fetchDocs, leadingKey } from './hints.js'
 import { fetchNodes, runIn } from './routing.js'
@@ -13,6 +13,32 @@ const OUTPUT_CHARS_MAX = 100_000
 // the next command would run immediately.
 const NEEDS_CONNECTION =
   /^(MULTI|EXEC|DISCARD|(UN)?WATCH|[PS]?(UN)?SUBSCRIBE|MONITOR|P?SYNC|AUTH|HELLO \S+|RESET|ASKING|READONLY|READWRITE|WAIT(AOF)?|CLIENT (REPLY|TRACKING|CACHING))( |$)/i
+
+// The commands that need a confirmation, and their effects. The ACL category @dangerous is too
+// broad for this: it includes INFO.
+const DESTRUCTIVE = [
+  [/^FLUSHALL /, 'deletes all keys of all databases'],
+  [/^FLUSHDB /, 'deletes all keys of the selected database'],
+  [/^(SFLUSH|TRIMSLOTS|CLUSTER FLUSHSLOT) /, 'deletes all keys of the given slots'],
+  [/^SWAPDB /, 'swaps two databases for all clients'],
+  [/^(REPLICAOF|SLAVEOF|CLUSTER REPLICATE) (?!NO ONE )/, 'replaces all data with that of another server'],
+  [/^SHUTDOWN (?!ABORT )/, 'stops the server'],
+  [/^DEBUG (?!HELP |OBJECT )/, 'can stop the server or discard data'],
+  [/^(FUNCTION (FLUSH|DELETE|RESTORE)|SCRIPT FLUSH) /, 'can delete code that clients use'],
+  [/^FT\._?DROP\w* /, 'deletes the index, and can delete its documents'],
+  [/^ACL (DELUSER|LOAD) /, 'can delete users and disconnect their clients'],
+  [/^CLUSTER (RESET|FORGET|FLUSHSLOTS|DELSLOTS|DELSLOTSRANGE) /, 'removes nodes or slots from the cluster'],
+]
+
+function destructiveEffect(line) {
+  try {
+    const words = `${splitLine(line).join(' ').toUpperCase()} `
+    return DESTRUCTIVE.find(([pattern]) => pattern.test(words))?.[1]
+  } catch {
+    // `execute` reports the syntax error.
+    return undefined
+  }
+}
 
 const quote = bulk => `"${escape(bulk).replaceAll('"', '\\"')}"`
 
@@ -109,6 +135,7 @@ export function Console() {
   const [entries, setEntries] = useState(savedEntries)
   const [{ db, isBusy }, setSession] = useState({ db: 0 })
   const [chosen, setChosen] = useState(null)
+  const [pending, setPending] = useState(null)
   const [hello, error] = useQuery(async () => fields(await run('HELLO')), 60_000)
   const isCluster = hello?.mode === 'cluster'
   const [nodes = []] = useQuery(async () => (isCluster ? fetchNodes() : []), 5000, [isCluster])
@@ -119,12 +146,17 @@ export function Console() {
   // A chosen node stays chosen if it leaves the cluster, so that no command runs on another one.
   const node = chosen ?? nodes.find(({ isMyself }) => isMyself)
   const options = [...nodes, ...(node && !nodes.some(({ id }) => id === node.id) ? [node] : [])].sort((a, b) => a.address.localeCompare(b.address))
-  const submit = async (line, docs) => {
+  const runLine = async (line, docs) => {
     setSession({ db, isBusy: true })
     const result = await execute(line, docs, { db, node, isCluster })
     savedEntries = [...savedEntries, { ...result, line, id: (savedEntries.at(-1)?.id ?? 0) + 1 }].slice(-ENTRIES_MAX)
     setEntries(savedEntries)
     setSession({ db: result.db })
+  }
+  const submit = (line, docs) => {
+    const effect = destructiveEffect(line)
+    if (effect) setPending({ line, docs, effect })
+    else runLine(line, docs)
   }
   return html`
     <div class="bar">
@@ -147,5 +179,14 @@ export function Console() {
         )}
       </ol>
       <${Prompt} history=${entries.map(({ line }) => line)} isBusy=${isBusy} onSubmit=${submit} />
-    <//>`
+    <//>
+    ${pending &&
+    html`<${Dialog}
+      title=${`Run this command${node ? ` on ${node.address}` : ''}?`}
+      text=${html`<code>${pending.line}</code> ${pending.effect}.`}
+      button="Run"
+      isDanger
+      onConfirm=${() => void runLine(pending.line, pending.docs)}
+      onClose=${() => setPending(null)}
+    />`}`
 }

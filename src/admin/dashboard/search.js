@@ -8,6 +8,9 @@ const PAGE_SIZE = 20
 // A longer value, such as a vector, is cut.
 const VALUE_LENGTH = 200
 
+// Further fields share one column.
+const FIELD_COLUMNS_MAX = 8
+
 // A set is an array in RESP2.
 const items = reply => reply?.set ?? reply ?? []
 
@@ -42,6 +45,20 @@ async function search(index, query) {
   return { total: total_results, hits: results.map(fields).map(hit => ({ key: text(hit.id), values: fields(hit.extra_attributes) })) }
 }
 
+// Returns a column for each field, so that the values of all documents are aligned.
+function fieldColumns(hits) {
+  const shorten = value => (value.length > VALUE_LENGTH ? `${value.slice(0, VALUE_LENGTH)}…` : value)
+  const column = (name, title, render) => ({ name, title, wide: true, render: ({ values }) => html`<code>${render(values)}</code>` })
+  const names = [...new Set(hits.flatMap(({ values }) => Object.keys(values)))]
+  const others = names.splice(FIELD_COLUMNS_MAX)
+  const describeOthers = values =>
+    others.filter(name => Object.hasOwn(values, name)).map(name => html`<b>${name}</b> ${shorten(text(values[name]))} `)
+  return [
+    ...names.map(name => column(`field:${name}`, name, values => Object.hasOwn(values, name) && shorten(text(values[name])))),
+    ...(others.length ? [column('others', 'Other fields', describeOthers)] : []),
+  ]
+}
+
 function Query({ index }) {
   const [query, setQuery] = useState({ text: '*' })
   const [page, error] = useLoaded(() => search(index.id, query.text), [index.name, query])
@@ -49,8 +66,7 @@ function Query({ index }) {
     event.preventDefault()
     setQuery({ text: event.target.elements.query.value.trim() || '*' })
   }
-  const shorten = value => (value.length > VALUE_LENGTH ? `${value.slice(0, VALUE_LENGTH)}…` : value)
-  const describe = values => Object.entries(values).map(([name, value]) => html`<b>${name}</b> ${shorten(text(value))} `)
+  const hits = (!error && page?.hits) || []
   return html`
     <${Card} title=${`Query ${index.name}`} side=${page && !error && plural(page.total, 'match', 'matches')}>
       <form class="bar" onSubmit=${onSubmit}>
@@ -60,12 +76,12 @@ function Query({ index }) {
       <${ErrorMessage} error=${error} />
       <${Table}
         label="Matching documents"
-        rows=${(!error && page?.hits) || []}
+        rows=${hits}
         rowKey=${({ key }) => key}
         empty=${page && !error ? 'No document matches.' : null}
         columns=${[
           { name: 'key', title: 'Key', render: row => html`<code>${row.key}</code>` },
-          { name: 'values', title: 'Fields', wide: true, render: row => html`<code>${describe(row.values)}</code>` },
+          ...fieldColumns(hits),
         ]}
       />
     <//>`
@@ -82,6 +98,7 @@ export function Search() {
       <${Table}
         label="Search indexes"
         rows=${indexes ?? []}
+        isSelected=${row => row === index}
         rowKey=${({ name }) => name}
         empty=${indexes && !error ? 'There is no search index. Create one with FT.CREATE.' : null}
         columns=${[
@@ -90,7 +107,7 @@ export function Search() {
             title: 'Index',
             sortKey: row => row.name,
             render: row => html`
-              <button type="button" class="quiet" aria-pressed=${row === index} onClick=${() => setChosen(row.name)}>${row.name}</button>
+              <button type="button" class="link" aria-pressed=${row === index} onClick=${() => setChosen(row.name)}>${row.name}</button>
               ${row.progress < 1 && html`<span class="chip">${Math.floor(100 * row.progress)}% built</span>`}`,
           },
           { name: 'documents', title: 'Documents', sortKey: row => row.documents, number: true, render: row => formatCount(row.documents) },
