@@ -89,11 +89,28 @@ def check_chart(_: Path, __: Path) -> None:
     for text in ["tiered-storage-path /tier/", "tiered-storage-size 92160mb", "name: tier, mountPath: /tier", "name: tier\n",
                  'storageClassName: "ssd"', 'storage: "100Gi"']:
         assert text in rendered, text
+    rendered = render(ALL_FEATURES, "--set=standalone=true")
+    for text in ["kind: Job", "cluster-enabled", "16379", "BUS_SECRET", "TsubamePrimaryWithoutReplica"]:
+        assert text not in rendered, text
+    rendered = render("--set=spreadByZone=true", "--kube-version=1.35.0")
+    assert "DoNotSchedule" in rendered and "labels['topology.kubernetes.io/zone']" in rendered
+    rendered = render(GROUP, "--set=spreadByZone=true,networkPolicy.enabled=false", "--kube-version=1.34.0",
+                      "--set=service.type=LoadBalancer,service.annotations.a=b")
+    assert rendered.count("topologyKey: topology.kubernetes.io/zone") == 2 and "spec.nodeName" in rendered
+    assert rendered.count("type: LoadBalancer") == 1 and 'annotations: {"a":"b"}' in rendered
     for value, cause in [("shard=4", "shard"), ("shards=0", "shards"), ("maxmemory=1G", "maxmemory"), ("config.port=1", "port"),
                          ("resources.limits.memory=1Mi", "memory"), ("acl.users.default=off", "default"), ("tieredStorage.size=20G", "size"),
                          ("serviceMonitor.enabled=true", "networkPolicy.monitors"), ("group.members=2", "members"),
-                         ("group.enabled=true,consistency.copiesMin=3", "copiesMin")]:
-        done = subprocess.run(["helm", "template", CHART, "--set", value], text=True, capture_output=True)
+                         ("group.enabled=true,consistency.copiesMin=3", "copiesMin"),
+                         ("standalone=true,group.enabled=true", "only one of standalone"),
+                         ("standalone=true,consistency.mode=strong", "needs replicas"),
+                         ("standalone=true,spreadByZone=true", "several pods"),
+                         ("service.type=NodePort", "must be ClusterIP"),
+                         ("standalone=true,service.type=LoadBalancer", "ipBlock"),
+                         ("spreadByZone=true", "Kubernetes 1.35"),
+                         ("spreadByZone=true,topologySpreadConstraints[0].maxSkew=1", "only one of spreadByZone"),
+                         ("extraEnv[0].name=POD_IP,extraEnv[0].value=a", "cannot set POD_IP")]:
+        done = subprocess.run(["helm", "template", CHART, "--kube-version=1.34.0", "--set", value], text=True, capture_output=True)
         assert done.returncode != 0 and cause in done.stderr, f"{value}: {done.stderr}"
 
 
@@ -107,7 +124,7 @@ def check_alerts(_: Path, work: Path) -> None:
 
 def with_pod_labels(series: str) -> str:
     name, comma, labels = series.partition(",")
-    return f'{name}{{namespace="default",service="tsubame-nodes",pod="tsubame-0"{comma}{labels}}}'
+    return f'{name}{{job="tsubame",instance="node",namespace="default",service="tsubame-nodes",pod="tsubame-0"{comma}{labels}}}'
 
 
 def check_rules(text: str, alerts: dict, work: Path) -> None:

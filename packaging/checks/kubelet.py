@@ -158,6 +158,9 @@ class Pod(threading.Thread):
         for source in spec.get("envFrom", []):
             environment |= read_secret(source["secretRef"]["name"])
         for variable in spec.get("env", []):
+            if "value" in variable:
+                environment[variable["name"]] = variable["value"]
+                continue
             field, secret = (variable["valueFrom"].get(kind) for kind in ("fieldRef", "secretKeyRef"))
             environment[variable["name"]] = fields[field["fieldPath"]] if field else read_secret(secret["name"])[secret["key"]]
         args = [re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], arg) for arg in spec["args"]]

@@ -186,6 +186,23 @@ class Scenario:
         missing = [name for name in chart.server_metrics() if f"\n{name} " not in metrics and f"\n{name}{{" not in metrics]
         assert not missing, f"the alerts use metrics that the server lacks: {missing}"
 
+    def install_standalone(self) -> None:
+        self.guide.run("Standalone server")
+        (pod,) = self.kubelet.nodes("single-tsubame")
+        self.guide.run("External clients and environment variables")
+        assert pod.process.poll() == 0, "the pod was not replaced, or did not exit cleanly"
+        (pod,) = self.kubelet.nodes("single-tsubame")
+        assert "TZ=UTC" in " ".join(pod.process.args)
+        client = Client(pod.ip, read_secret("single-tsubame")["password"])
+        assert client.call("GET", "b") == "2"
+        assert self.guide.shell("kubectl get service single-tsubame -o jsonpath={.spec.type}") == "NodePort"
+        for change in ["single $CHART --set standalone=false", "secure $CHART --set standalone=true"]:
+            status, output = self.guide.attempt(f"helm upgrade {change}")
+            assert status != 0 and "cannot be changed" in output, output
+        # The test has no scheduler, so the API server only validates the spreading.
+        self.guide.shell("helm template zones $CHART --kube-version=1.35.0 --set spreadByZone=true"
+                         " --no-hooks | kubectl create --dry-run=server -f -")
+
 
 def start_kubernetes(server: Path, work: Path) -> tuple[ControlPlane, Kubelet, Guide]:
     if not IN_NAMESPACES:
@@ -221,5 +238,6 @@ def check_kubernetes(server: Path, work: Path) -> None:
     cluster, kubelet, guide = start_kubernetes(server, work)
     scenario = Scenario(kubelet, guide)
     run_steps("kubernetes", cluster, kubelet, scenario.install, scenario.restart_for_new_users, scenario.scale_out,
-              scenario.refuse_to_scale_in, scenario.scale_in, scenario.crash_all, scenario.install_with_tls)
+              scenario.refuse_to_scale_in, scenario.scale_in, scenario.crash_all, scenario.install_with_tls,
+              scenario.install_standalone)
     assert list(guide.sections) == GROUP_SECTIONS, f"these sections were not run: {list(guide.sections)}"

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: tsubame
-description: A cluster or a replication group of Tsubame, a multi-threaded, Redis-compatible server
+description: A multi-threaded, Redis-compatible server, as a cluster, a replication group or one pod
 type: application
 version: 0.1.0
 appVersion: "0.1.0"

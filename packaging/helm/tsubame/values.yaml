@@ -34,6 +34,16 @@ group:
       requests: { cpu: 250m, memory: 128Mi }
       limits: { memory: 512Mi }
 
+# Runs one server without replicas instead of a cluster. `shards` and `replicasPerShard` then have
+# no effect. This cannot be changed after the installation.
+standalone: false
+
+# The Service that clients connect to.
+service:
+  # ClusterIP, NodePort or LoadBalancer. A cluster supports only ClusterIP.
+  type: ClusterIP
+  annotations: {}
+
 image:
   repository: tsubame
   # Defaults to the chart's appVersion.
@@ -147,6 +157,8 @@ podLabels: {}
 nodeSelector: {}
 tolerations: []
 affinity: {}
+# Requires an even spread of the pods over zones. A cluster needs Kubernetes 1.35 for this.
+spreadByZone: false
 # If empty, the pods prefer different hosts.
 topologySpreadConstraints: []
 podSecurityContext:
@@ -158,3 +170,5 @@ podSecurityContext:
 # Additions to the server's pod, for example a shared volume for a file:// backup.
 extraVolumes: []
 extraVolumeMounts: []
+# Environment variables of the server. Each has a `name`, and a `value` or `valueFrom`.
+extraEnv: []

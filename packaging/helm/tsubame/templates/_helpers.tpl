@@ -32,11 +32,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 
 {{/* The number of replicas of each primary. */}}
 {{- define "tsubame.replicas" -}}
-{{ ternary (sub .Values.group.members 1) .Values.replicasPerShard .Values.group.enabled }}
+{{ ternary 0 (ternary (sub .Values.group.members 1) .Values.replicasPerShard .Values.group.enabled) .Values.standalone }}
 {{- end }}
 
 {{- define "tsubame.podCount" -}}
-{{ mul (ternary 1 .Values.shards .Values.group.enabled) (include "tsubame.replicas" . | add1) }}
+{{ mul (ternary 1 .Values.shards (or .Values.standalone .Values.group.enabled)) (include "tsubame.replicas" . | add1) }}
 {{- end }}
 
 {{/* The DNS suffix of the Services. */}}
@@ -100,6 +100,28 @@ imagePullSecrets: {{ toJson . }}
 {{- end }}
 {{- end }}
 
+{{/* Not empty if the pods use their zone label, which Kubernetes 1.35 copies from the host. */}}
+{{- define "tsubame.usesZoneLabel" -}}
+{{ if and .Values.spreadByZone (semverCompare ">=1.35.0-0" .Capabilities.KubeVersion.Version) }}true{{ end }}
+{{- end }}
+
+{{/* Spreads the pods that the template named in `labels` selects. */}}
+{{- define "tsubame.spread" -}}
+topologySpreadConstraints:
+  - maxSkew: 1
+    topologyKey: kubernetes.io/hostname
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector:
+      matchLabels: {{- include .labels .root | nindent 8 }}
+  {{- if .root.Values.spreadByZone }}
+  - maxSkew: 1
+    topologyKey: topology.kubernetes.io/zone
+    whenUnsatisfiable: {{ .zonePolicy }}
+    labelSelector:
+      matchLabels: {{- include .labels .root | nindent 8 }}
+  {{- end }}
+{{- end }}
+
 {{- /* The settings contain passwords, so their hash is salted and slow (scrypt). */}}
 {{- define "tsubame.settingsChecksum" -}}
 {{- $settings := list (include "tsubame.config" .) .Values.acl .Values.auth | toJson }}
@@ -117,7 +139,7 @@ maxmemory {{ .Values.maxmemory }}
 group-name {{ .Values.group.name }}
 group-consistency {{ .Values.group.consistency }}
 cluster-copies-min {{ .Values.consistency.copiesMin }}
-{{- else }}
+{{- else if not .Values.standalone }}
 cluster-enabled yes
 {{- if eq .Values.consistency.mode "strong" }}
 {{- if lt (int .Values.replicasPerShard) (int .Values.consistency.copiesMin) }}
@@ -132,9 +154,11 @@ cluster-join {{ include "tsubame.name" . }}-members.{{ include "tsubame.domain" 
 # All endpoints except the probes require authentication.
 admin-port 8079
 admin-bind * -::*
+{{- if not .Values.standalone }}
 # A primary fails over to a replica before it stops, so no write is lost.
 shutdown-on-sigterm failover
 shutdown-timeout 20
+{{- end }}
 {{- if .Values.tls.enabled }}
 port 0
 tls-port 6379

@@ -86,6 +86,7 @@ spec:
       {{- end }}
 {{- end }}
 
+{{- if not .Values.standalone }}
 # Empties the pods that this revision does not have. If it fails, Helm changes nothing. A rollback
 # can start from any size, so it always runs this hook.
 {{- $hook := ternary "pre-upgrade,pre-rollback" "pre-rollback" $mayDeletePods }}
@@ -98,4 +99,5 @@ spec:
 # Forms the cluster. This is not a hook, because `helm install --wait` runs a post-install hook only
 # after the pods are ready. A replication group forms by itself.
 {{- include "tsubame.job" (dict "root" . "retries" 6) }}
+{{- end }}
 {{- end }}

@@ -12,10 +12,12 @@ spec:
     matchLabels: {{- include "tsubame.nodeLabels" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
+    {{- if not .Values.standalone }}
     - ports: [{ port: 16379 }]
       from:
         - podSelector:
             matchLabels: {{- include "tsubame.nodeLabels" . | nindent 14 }}
+    {{- end }}
     - ports: [{ port: 6379 }{{ if .Values.group.enabled }}, { port: 26379 }{{ end }}]
       from:
         - podSelector:

@@ -20,6 +20,7 @@ spec:
           labels: { severity: warning, namespace: {{ quote .Release.Namespace }}, service: {{ $name }}-nodes }
           annotations:
             summary: Prometheus cannot scrape all nodes of {{ $name }}.
+        {{- if not .Values.standalone }}
         - alert: TsubameClusterDown
           expr: min by (namespace, service) (redis_cluster_state{{ $nodes }}) == 0
           for: 1m
@@ -67,6 +68,7 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: The system clock of {{ $pod }} differs from the clock of its shard by more than a second.
+        {{- end }}
         {{- /* A cache that evicts keys is expected to be full. */}}
         {{- $isCache := hasPrefix "allkeys" (get .Values.config "maxmemory-policy") }}
         {{- if .Values.tieredStorage.enabled }}

@@ -85,12 +85,8 @@ spec:
         checksum/settings: {{ include "tsubame.proxyConfig" . | sha256sum | quote }}
     spec:
       {{- include "tsubame.pod" . | nindent 6 }}
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "tsubame.proxyLabels" . | nindent 14 }}
+      {{- /* A proxy has no volume, so it can move to another zone during an outage. */}}
+      {{- include "tsubame.spread" (dict "root" . "labels" "tsubame.proxyLabels" "zonePolicy" "ScheduleAnyway") | nindent 6 }}
       containers:
         - name: haproxy
           image: {{ quote .Values.group.proxy.image }}

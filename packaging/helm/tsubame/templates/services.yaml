@@ -1,10 +1,14 @@
-# The entry point for clients: any ready node of a cluster, or the proxies of a replication group.
+# The entry point for clients: any ready node, or the proxies of a replication group.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "tsubame.name" . }}
   labels: {{- include "tsubame.labels" . | nindent 4 }}
+  {{- with .Values.service.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  type: {{ .Values.service.type }}
   selector: {{- include (ternary "tsubame.proxyLabels" "tsubame.nodeLabels" .Values.group.enabled) . | nindent 4 }}
   ports:
     - { name: clients, port: 6379 }
@@ -24,7 +28,9 @@ spec:
   selector: {{- include "tsubame.nodeLabels" . | nindent 4 }}
   ports:
     - { name: clients, port: 6379 }
+    {{- if not .Values.standalone }}
     - { name: bus, port: 16379 }
+    {{- end }}
     - { name: admin, port: 8079 }
 ---
 {{- if .Values.group.enabled }}
@@ -38,7 +44,7 @@ spec:
   selector: {{- include "tsubame.nodeLabels" . | nindent 4 }}
   ports:
     - { name: sentinel, port: 26379 }
-{{- else }}
+{{- else if not .Values.standalone }}
 # The addresses of the ready pods, for `cluster-join`. With the name of all pods, two new pods could
 # meet only each other.
 apiVersion: v1

@@ -3,9 +3,9 @@
 {{- $memory := dict "memory" (include "tsubame.memory" .) }}
 {{- $resources := mergeOverwrite (deepCopy .Values.resources) (dict "requests" $memory "limits" $memory) }}
 {{- $installed := dig "data" "tsubame.conf" "" (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
-{{- $groupName := "(?m)^group-name .*$" }}
-{{- if and $installed (ne (regexFind $groupName $installed) (regexFind $groupName (include "tsubame.config" .))) }}
-{{- fail "group.enabled and group.name cannot be changed; install another release" }}
+{{- $mode := "(?m)^(group-name|cluster-enabled) .*$" }}
+{{- if and $installed (ne (regexFind $mode $installed) (regexFind $mode (include "tsubame.config" .))) }}
+{{- fail "standalone, group.enabled and group.name cannot be changed; install another release" }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -41,12 +41,7 @@ spec:
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints: {{ toJson . }}
       {{- else }}
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "tsubame.nodeLabels" . | nindent 14 }}
+      {{- include "tsubame.spread" (dict "root" . "labels" "tsubame.nodeLabels" "zonePolicy" "DoNotSchedule") | nindent 6 }}
       {{- end }}
       initContainers:
         - name: users
@@ -70,39 +65,50 @@ spec:
           {{- include "tsubame.container" . | nindent 10 }}
           args:
             - /etc/tsubame/tsubame.conf
+            - --requirepass=$(REDISCLI_AUTH)
+            {{- if not .Values.standalone }}
             - --cluster-announce-ip=$(POD_IP)
             - --cluster-announce-hostname=$(POD_NAME).{{ include "tsubame.nodeDomain" . }}
-            # Each pod has its own address. The zone tells `tsubame cluster` which pods share a host.
-            - --availability-zone=$(HOST_NAME)
-            - --requirepass=$(REDISCLI_AUTH)
+            # Each pod has its own address. The zone tells `tsubame cluster` which pods can fail together.
+            - --availability-zone=$(ZONE)
             - --primaryauth=$(REDISCLI_AUTH)
             - --cluster-bus-secret=$(BUS_SECRET)
             {{- if .Values.auth.previousBusSecretKey }}
             - --cluster-bus-previous-secret=$(PREVIOUS_BUS_SECRET)
+            {{- end }}
             {{- end }}
           env:
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - name: HOST_NAME
+            - name: ZONE
+              {{- if include "tsubame.usesZoneLabel" . }}
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+              {{- else }}
               valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
+              {{- end }}
             # The tools in `kubectl exec` read this variable too.
             - name: REDISCLI_AUTH
               valueFrom: { secretKeyRef: { name: {{ include "tsubame.authSecret" . }}, key: password } }
+            {{- if not .Values.standalone }}
             - name: BUS_SECRET
               valueFrom: { secretKeyRef: { name: {{ include "tsubame.authSecret" . }}, key: bus-secret } }
             {{- with .Values.auth.previousBusSecretKey }}
             - name: PREVIOUS_BUS_SECRET
               valueFrom: { secretKeyRef: { name: {{ include "tsubame.authSecret" $ }}, key: {{ quote . }} } }
             {{- end }}
+            {{- end }}
+            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           {{- with .Values.backup.existingSecret }}
           envFrom:
             - secretRef: { name: {{ quote . }} }
           {{- end }}
           ports:
             - { name: clients, containerPort: 6379 }
+            {{- if not .Values.standalone }}
             - { name: bus, containerPort: 16379 }
+            {{- end }}
             - { name: admin, containerPort: 8079 }
             {{- if .Values.group.enabled }}
             - { name: sentinel, containerPort: 26379 }
