@@ -21,13 +21,13 @@ import time
 import traceback
 from pathlib import Path
 
-from checks import chart, debian, haproxy, image, kubernetes, kubernetes_group, manual, release
+from checks import chart, debian, haproxy, image, kubernetes, kubernetes_group, manual, monitoring, release
 from checks.support import AS_ROOT, IN_NAMESPACES, INSIDE, Skipped, run
 
 # The groups run in parallel, each in its own namespaces. A Kubernetes check must be the last of its
 # group, because its processes and mounts remain.
 GROUPS = [
-    [kubernetes.check_kubernetes],
+    [monitoring.check_alert_file, monitoring.check_prometheus, kubernetes.check_kubernetes],
     [manual.check_manual, manual.check_bash, manual.check_zsh, manual.check_fish, debian.check_unit, debian.check_deb,
      image.check_image, image.check_docker_run, image.check_compose, image.check_compose_group,
      chart.check_chart, chart.check_alerts,
