@@ -141,11 +141,12 @@ impl tsubame_consensus::Host for Host {
         is_reading.then(|| replication.received.load(Ordering::Relaxed))
     }
 
-    fn greet(&self, (host, port): (String, u16)) -> BoxFuture<'_, ()> {
+    fn greet(&self, (host, port): (String, u16)) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let time_limit = Duration::from_millis(self.server.config.node_timeout_ms());
-            if let Ok(mut connection) = connect(&self.server, (&host, port), time_limit).await {
-                _ = connection.request(&["PING"]).await;
+            match connect(&self.server, (&host, port), time_limit).await {
+                Ok(mut connection) => connection.request(&["PING"]).await.is_ok(),
+                Err(_) => false,
             }
         })
     }

@@ -35,7 +35,7 @@ pub(crate) struct Health {
     /// The term and offset at which the last probe has found the stream overdue, and its time.
     pub(crate) overdue: Option<((u64, u64), u64)>,
     /// This node's announced client address accepts its connections, but does not answer.
-    pub(crate) is_own_port_stalled: bool,
+    pub(crate) is_own_port_silent: bool,
     /// The nodes that report a fault while this one has none.
     reports: Failures,
     now_ms: u64,
@@ -118,7 +118,7 @@ impl Health {
             return Some(Fault::Peers);
         }
         let reaching = usable.filter(|it| !it.0.closed_ports.contains(me)).count();
-        (reaching < needed || self.is_own_port_stalled).then_some(Fault::ClientPort)
+        (reaching < needed || self.is_own_port_silent).then_some(Fault::ClientPort)
     }
 
     /// Returns `true` if the node has been sick for half the node timeout, and this one has not. A

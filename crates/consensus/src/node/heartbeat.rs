@@ -111,7 +111,7 @@ impl Consensus {
     }
 
     /// Checks this node's own client address while that of its primary fails. Only a replication
-    /// link reveals a stalled proxy, so nodes that share the fault would otherwise take turns.
+    /// link reveals a broken proxy, so nodes that share the fault would otherwise take turns.
     pub(super) async fn run_own_port_check(self: Arc<Self>) {
         let if_needed = |state: &State| {
             let primary = state.record()?.primary.member.node;
@@ -121,18 +121,18 @@ impl Consensus {
         };
         loop {
             let (me, time_limit) = self.wait_for(if_needed).await;
-            let is_stalled = match self.transport.client_address(me) {
+            let is_silent = match self.transport.client_address(me) {
                 // A NAT or proxy may refuse the connections of a healthy node to its own address.
                 Some(address) if self.transport.probe(me, time_limit).await => {
-                    timeout(time_limit, self.host.greet(address)).await.is_err()
+                    timeout(time_limit, self.host.greet(address)).await != Ok(true)
                 }
                 _ => false,
             };
-            self.state.lock().health.is_own_port_stalled =
-                is_stalled && !self.host.is_paused() && !self.host.has_long_command();
+            self.state.lock().health.is_own_port_silent =
+                is_silent && !self.host.is_paused() && !self.host.has_long_command();
             sleep(time_limit / 2).await;
             if timeout(time_limit, self.wait_for(if_needed)).await.is_err() {
-                self.state.lock().health.is_own_port_stalled = false;
+                self.state.lock().health.is_own_port_silent = false;
             }
         }
     }

@@ -81,8 +81,8 @@ pub trait Host: BusHost {
     /// It is 0 from an attempt to connect until the primary's first reply.
     fn awaited_offset(&self) -> Option<u64>;
 
-    /// Connects to a client port like a replica, and waits for any reply or error.
-    fn greet(&self, address: (String, u16)) -> BoxFuture<'_, ()>;
+    /// Connects to a client port like a replica. Returns `true` if a request gets any reply.
+    fn greet(&self, address: (String, u16)) -> BoxFuture<'_, bool>;
 
     /// Returns the nodes that receive the replication stream of this server.
     fn online_replicas(&self) -> Vec<NodeId>;

@@ -50,6 +50,8 @@ pub(super) enum Fault {
     Outbound(Port),
     /// Its client address accepts connections, but forwards nothing.
     StalledProxy,
+    /// Its client address accepts connections, and then closes them.
+    ClosingProxy,
 }
 
 struct Node {
@@ -276,8 +278,12 @@ impl Deployment {
         if server.is_serving() {
             let is_complete = server.data.lock().log.starts_with(&history.acknowledged);
             assert!(is_complete, "node {node} serves reads without an acknowledged write");
-            let cuts_clients =
-                |it: &Fault| matches!(it, Fault::Inbound(Port::Client) | Fault::StalledProxy);
+            let cuts_clients = |it: &Fault| {
+                matches!(
+                    it,
+                    Fault::Inbound(Port::Client) | Fault::StalledProxy | Fault::ClosingProxy
+                )
+            };
             if below(CHECK_MS / STEP_MS) == 0 && !faults.iter().any(cuts_clients) {
                 server.write();
             }
@@ -360,6 +366,8 @@ impl Deployment {
                 || cuts(to, from, Fault::Inbound(port))
         };
         env::world(|it| it.network.cuts = routes.filter(is_cut).collect());
+        let closing = all.filter(|node| self.nodes[*node].faults.contains(&Fault::ClosingProxy));
+        env::world(|it| it.network.closing_proxies = closing.collect());
     }
 
     fn trace(&self, text: std::fmt::Arguments<'_>) {

@@ -83,7 +83,11 @@ impl Address {
 }
 
 impl Socket {
-    pub(super) fn send(&self, packet: Packet) {
+    pub(super) fn send(&self, mut packet: Packet) {
+        if env::is_closed_by_proxy(self.route) {
+            self.local.inboxes[self.local.machine].lock().push((self.clone(), Packet::Closed));
+            packet = Packet::Closed;
+        }
         let mut peer = self.clone();
         peer.local.machine = self.route.from + self.route.to - self.local.machine;
         let Address { inboxes, machine } = peer.local.clone();

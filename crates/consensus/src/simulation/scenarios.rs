@@ -133,6 +133,7 @@ fn run_random_faults() -> bool {
                 Fault::Inbound(Port::Bus),
                 Fault::Outbound(Port::Client),
                 Fault::StalledProxy,
+                Fault::ClosingProxy,
             ]),
             12 => Fault::Disk(DiskState::Slow),
             _ => choose(&[Fault::Suspend, Fault::Isolate, Fault::Separate(any_node())]),
@@ -223,12 +224,16 @@ fn roles_do_not_change_while_all_members_are_equally_sick() {
     });
 }
 
+fn broken_proxy(seed: u64) -> Fault {
+    [Fault::StalledProxy, Fault::ClosingProxy][seed as usize / 4 % 2]
+}
+
 #[test]
-fn primary_behind_a_stalled_proxy_is_replaced_within_three_node_timeouts() {
-    for_seeds(4, |seed| {
+fn primary_behind_a_broken_proxy_is_replaced_within_three_node_timeouts() {
+    for_seeds(8, |seed| {
         let (mut it, _) = form_with_sickness(seed);
         let old = it.primary();
-        it.inject(old, Fault::StalledProxy);
+        it.inject(old, broken_proxy(seed));
         it.run_until("another node commits", 3 * TIMEOUT_MS, |it| it.primary() != old);
         it.heal(old);
         it.await_all_in_sync();
@@ -236,11 +241,11 @@ fn primary_behind_a_stalled_proxy_is_replaced_within_three_node_timeouts() {
 }
 
 #[test]
-fn roles_change_only_once_one_of_the_stalled_proxies_recovers() {
-    for_seeds(4, |_| {
+fn roles_change_only_once_one_of_the_broken_proxies_recovers() {
+    for_seeds(8, |seed| {
         let mut it = form(GROUP);
         let (old, terms) = (it.primary(), it.terms());
-        (0..3).for_each(|node| it.inject(node, Fault::StalledProxy));
+        (0..3).for_each(|node| it.inject(node, broken_proxy(seed)));
         it.run(8 * TIMEOUT_MS);
         assert_eq!(it.terms(), terms);
         (0..3).filter(|node| *node != old).for_each(|node| it.heal(node));

@@ -58,6 +58,8 @@ pub(super) struct Data {
     input_ms: BTreeMap<NodeId, u64>,
     primary_link: Option<Socket>,
     is_streaming: bool,
+    /// The replica has tried to connect, and the primary has not refused it.
+    is_reading: bool,
     next_connect_ms: u64,
     wants_ack: bool,
     /// The end of the running fsync, and the offset that it covers.
@@ -69,6 +71,7 @@ pub(super) struct Data {
 
 impl Data {
     pub(super) fn close_links(&mut self) {
+        self.is_reading = false;
         self.replicas
             .drain(..)
             .map(|it| it.0)
@@ -211,6 +214,7 @@ impl Server {
             drop(data);
             let Ok(term) = self.consensus().required_term() else { return };
             let request = Packet::Psync(*self.cluster.map().my_id(), term, log);
+            self.data.lock().is_reading = true;
             self.data.lock().primary_link = Some(self.address.connect(&ip, Port::Client, request));
         }
     }
@@ -240,7 +244,10 @@ impl Server {
                 drop(data);
                 node.inspect(|node| consensus.record_ack(*node, ack));
             }
-            Packet::Closed if is_from_primary => data.close_links(),
+            Packet::Closed if is_from_primary => {
+                data.close_links();
+                data.is_reading = env::is_closed_by_proxy(socket.route);
+            }
             Packet::Closed => data.replicas.retain(|it| it.0.id != socket.id),
             Packet::Writes(id, writes) if is_from_primary => {
                 data.log.extend(writes);
@@ -345,10 +352,10 @@ impl Host for Server {
     fn awaited_offset(&self) -> Option<u64> {
         let data = (!self.is_blocked()).then(|| self.data.lock())?;
         let offset = if data.is_streaming { data.log.len() as u64 } else { 0 };
-        (data.primary_link.is_some() && !data.has_aof_error).then_some(offset)
+        (data.is_reading && !data.has_aof_error).then_some(offset)
     }
 
-    fn greet(&self, (ip, _): (String, u16)) -> BoxFuture<'_, ()> {
+    fn greet(&self, (ip, _): (String, u16)) -> BoxFuture<'_, bool> {
         Box::pin(async move { env::greet(&ip).await })
     }
 

@@ -34,6 +34,8 @@ type Packet = Box<dyn FnOnce()>;
 #[derive(Default)]
 pub(crate) struct Network {
     pub(crate) cuts: BTreeSet<Route>,
+    /// The machines whose client address closes a connection as soon as it carries data.
+    pub(crate) closing_proxies: BTreeSet<usize>,
     /// Accepts the RPC connections of each machine whose server is running.
     pub(crate) listeners: BTreeMap<usize, Rc<dyn Fn(RpcStream)>>,
     packets: BTreeMap<Route, Vec<Packet>>,
@@ -87,9 +89,13 @@ pub(crate) async fn probe_port(_: Option<IpAddr>, (ip, _): (String, u16)) -> io:
     connect(&ip, Port::ClientHandshake).await.map(drop)
 }
 
-/// Exchanges a request and its reply with a client port.
-pub(crate) async fn greet(ip: &str) {
-    _ = connect(ip, Port::Client).await;
+/// Returns `true` if a client port replies to a request.
+pub(crate) async fn greet(ip: &str) -> bool {
+    connect(ip, Port::Client).await.is_ok_and(|route| !is_closed_by_proxy(route))
+}
+
+pub(crate) fn is_closed_by_proxy(route: Route) -> bool {
+    route.port == Port::Client && world(|it| it.network.closing_proxies.contains(&route.to))
 }
 
 pub(crate) fn ip_of(machine: usize) -> IpAddr {
