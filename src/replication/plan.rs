@@ -115,9 +115,6 @@ impl BatchPlan {
                     steps.push_back((commands.len(), Step::DropSlot(slot)));
                     allows_task = false;
                 }
-                RecordKind::UnloggedWrites => {
-                    server.status.has_unlogged_writes.store(true, Ordering::Relaxed);
-                }
                 RecordKind::Command => match ReplayCommand::parse(&server, client.db, &args) {
                     Ok(logged) => {
                         if logged.command.full_name.starts_with("cluster|") {

@@ -252,7 +252,6 @@ fn on_snapshot_point(
         ("repl-id", id.to_string()),
         ("repl-offset", offset.to_string()),
     ];
-    aux_fields.extend(server.unlogged_writes_aux_field());
     let cluster = server.cluster.as_ref();
     let open = cluster.map_or(Vec::new(), |it| it.with(|cluster, _| cluster.open_slots()));
     if !open.is_empty() {

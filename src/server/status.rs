@@ -28,9 +28,6 @@ pub struct NodeStatus {
     has_abandoned_transactions: AtomicBool,
     /// The message of the current AOF write or fsync error. Empty if there is none.
     aof_failure: Mutex<String>,
-    /// A script, here or on the primary, has kept writes from the log with `redis.set_repl`. A
-    /// replayed write may then fail because it depends on them.
-    pub(crate) has_unlogged_writes: AtomicBool,
     /// A write has had a result that Redis would not have, so the AOF must name its writer.
     pub(crate) has_diverging_writes: AtomicBool,
     /// This replica has used `replay_time_ms`, so other replicas can have other timestamps.
@@ -63,7 +60,6 @@ impl Default for NodeStatus {
             has_abandoned_transactions: AtomicBool::new(false),
             shutdown_signal: AtomicI32::new(NO_SIGNAL),
             reject_reasons: AtomicU8::new(0),
-            has_unlogged_writes: AtomicBool::new(false),
             has_diverging_writes: AtomicBool::new(false),
             has_used_replay_time: AtomicBool::new(false),
             replay_time_ms: Mutex::default(),

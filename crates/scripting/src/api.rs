@@ -7,7 +7,7 @@ use tsubame_base::protocol::OwnedArgs;
 use super::context::ScriptResp;
 use super::convert::{self, TooDeep};
 use super::errors::{push_error, raise_error, with_code};
-use super::host::{CallOutcome, InvalidCommand, LogLevel, ReplicationTargets};
+use super::host::{CallOutcome, InvalidCommand, LogLevel};
 use super::lua::{Frame, LuaResult, LuaType, NESTING_STACK_SLOTS, Raised, Scalar};
 use super::number;
 use super::sandbox::{add_function, add_library};
@@ -300,21 +300,18 @@ fn setresp(frame: &mut Frame<'_>) -> LuaResult {
     Ok(0)
 }
 
+/// Only checks its argument. Every write is logged, because later writes can depend on it.
 fn set_repl(frame: &mut Frame<'_>) -> LuaResult {
     if frame.arg_count() != 1 {
         return Err(raise_error(frame, "server.set_repl() requires one argument."));
     }
     let flags = frame.number(1).map_or(0, |flags| flags as i64);
-    let Some(flags) = u8::try_from(flags).ok().filter(|&flags| flags <= REPL_AOF | REPL_REPLICA)
-    else {
+    if !(0..=i64::from(REPL_AOF | REPL_REPLICA)).contains(&flags) {
         return Err(raise_error(
             frame,
             "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
         ));
-    };
-    let targets =
-        ReplicationTargets { aof: flags & REPL_AOF != 0, replicas: flags & REPL_REPLICA != 0 };
-    frame.with_host(|host| host.set_replication(targets));
+    }
     Ok(0)
 }
 

@@ -45,13 +45,6 @@ impl LogLevel {
     }
 }
 
-/// The destinations of subsequent writes, as selected by `server.set_repl`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReplicationTargets {
-    pub aof: bool,
-    pub replicas: bool,
-}
-
 /// The reason why `server.acl_check_cmd` cannot check a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InvalidCommand {
@@ -69,8 +62,6 @@ pub trait ScriptHost {
     fn check_acl(&mut self, args: &Args<'_>) -> Result<bool, InvalidCommand>;
 
     fn log(&mut self, level: LogLevel, message: &[u8]);
-
-    fn set_replication(&mut self, targets: ReplicationTargets);
 
     /// Called about every 1,000 instructions. The host may suspend or stop the script here.
     fn tick(&mut self) -> Interrupt;

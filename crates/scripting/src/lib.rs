@@ -40,7 +40,7 @@ pub use cache::{LocalScript, Script, ScriptCache, ScriptCacheStats, ScriptDigest
 pub use callee::Callee;
 pub use context::{Environment, ScriptResp};
 use functions::SharedRegistry;
-pub use host::{CallOutcome, Interrupt, InvalidCommand, LogLevel, ReplicationTargets, ScriptHost};
+pub use host::{CallOutcome, Interrupt, InvalidCommand, LogLevel, ScriptHost};
 pub use interpreter::{Interpreter, ScriptCall, ScriptLoadError, ScriptOutcome};
 pub use running::{KillOutcome, RunningScripts};
 pub use shebang::{ScriptFlags, ShebangError};

@@ -15,7 +15,6 @@ use super::*;
 struct TestHost {
     strings: HashMap<Vec<u8>, Vec<u8>>,
     log: Vec<(LogLevel, Vec<u8>)>,
-    targets: Option<ReplicationTargets>,
     calls: u32,
     /// The number of the call that returns `Abandoned`.
     abandons_at: Option<u32>,
@@ -84,10 +83,6 @@ impl ScriptHost for TestHost {
 
     fn log(&mut self, level: LogLevel, message: &[u8]) {
         self.log.push((level, message.to_vec()));
-    }
-
-    fn set_replication(&mut self, targets: ReplicationTargets) {
-        self.targets = Some(targets);
     }
 
     fn maybe_yield(&mut self) {
@@ -321,12 +316,10 @@ fn slow_native_functions_call_the_tick_hook() {
 }
 
 #[test]
-fn log_and_set_repl_reach_the_host() {
+fn log_and_acl_checks_reach_the_host() {
     let mut server = TestServer::new();
     server.eval_resp2("redis.log(redis.LOG_NOTICE, 'a', 1, {}, 2.5)");
     assert_eq!(server.host.log, [(LogLevel::Notice, b"a 1 2.5".to_vec())]);
-    server.eval_resp2("redis.set_repl(redis.REPL_AOF)");
-    assert_eq!(server.host.targets, Some(ReplicationTargets { aof: true, replicas: false }));
     assert_eq!(
         server.eval_resp2(
             "return {redis.acl_check_cmd('get', 'k'), redis.acl_check_cmd('set', 'k', 1)}"

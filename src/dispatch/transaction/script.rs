@@ -13,8 +13,8 @@ use tsubame_acl::DenialContext;
 use tsubame_base::protocol::{Args, RespVersion};
 use tsubame_base::shard::WakeSet;
 use tsubame_scripting::{
-    CallOutcome, Callee, Interrupt, InvalidCommand, LogLevel, ReplicationTargets, ScriptCall,
-    ScriptFlags, ScriptHost, ScriptOutcome, ScriptResp, SlowFunction,
+    CallOutcome, Callee, Interrupt, InvalidCommand, LogLevel, ScriptCall, ScriptFlags, ScriptHost,
+    ScriptOutcome, ScriptResp, SlowFunction,
 };
 use tsubame_storage::keyspace::{Key, KeyHint, key_slot};
 
@@ -205,10 +205,6 @@ fn run_locked(
     (client.flags, client.db, client.resp) = (client_flags, db, resp);
     (client.cold_reads, client.dump) = (cold_reads, dump);
     executor.buffers.script_keys = take(&mut script.command_keys);
-    executor.effects.log.is_muted = false;
-    if executor.effects.log.has_unlogged_message {
-        server.status.has_unlogged_writes.store(true, Ordering::Relaxed);
-    }
     stop.take().map_or(Ok(()), Err).inspect_err(|_| client.commands = commands)?;
     executor.script_slot = script.slot;
     Ok(outcome)
@@ -303,17 +299,6 @@ impl ScriptHost for Host<'_> {
 
     fn log(&mut self, level: LogLevel, message: &[u8]) {
         level.write(message);
-    }
-
-    fn set_replication(&mut self, targets: ReplicationTargets) {
-        // Replicas and the AOF read the same log, so selecting either one selects both.
-        // Every write is replicated with strong consistency, and during a slot migration, which
-        // would fail at a write that depends on an unlogged one.
-        let server = &self.executor.server;
-        self.executor.effects.log.is_muted = !targets.aof
-            && !targets.replicas
-            && server.strong().is_none()
-            && !server.slot_migrations.is_any_running(false);
     }
 
     fn maybe_yield(&mut self) {

@@ -298,16 +298,10 @@ impl FileLoader<'_> {
         if lost.has_unreadable_value {
             return Err(AofError::ColdRead { file: file() });
         }
-        if replayer.has_unlogged_writes && replayer.log.id.is_some() {
-            // The stream may continue with writes that depend on them.
-            self.server.status.has_unlogged_writes.store(true, Ordering::Relaxed);
-        }
         // The server must be able to load its own files. A replica logs commands that it has
         // skipped, or that depend on its local writes. Its files have a replication ID, unlike
         // those of Redis.
-        let may_skip = replayer.log.id.is_some()
-            || replayer.has_unlogged_writes
-            || self.server.skips_unsupported_commands();
+        let may_skip = replayer.log.id.is_some() || self.server.skips_unsupported_commands();
         match lost.first {
             Some(_) if may_skip => tracing::warn!(
                 "Loaded the append only file {} without the data of {} failed write(s)",
@@ -471,8 +465,6 @@ struct Replayer<'a> {
     first_offset: Option<u64>,
     /// The file offset up to which the last `#TSUBAME` header applies.
     own_end: u64,
-    /// The file says that commands can depend on writes that it lacks.
-    has_unlogged_writes: bool,
     lost: LostWrites,
     done: Sender<LostWrites>,
     completions: Receiver<LostWrites>,
@@ -499,7 +491,6 @@ impl<'a> Replayer<'a> {
             log,
             first_offset: None,
             own_end: 0,
-            has_unlogged_writes: false,
             lost: LostWrites::default(),
             done,
             completions,
@@ -576,7 +567,6 @@ impl<'a> Replayer<'a> {
                 RecordKind::DropSlot(slot) if self.server.engine.store.is_per_slot() => {
                     self.push(Action::DropSlot(slot), record)?;
                 }
-                RecordKind::UnloggedWrites => self.has_unlogged_writes = true,
                 RecordKind::Annotation => self.annotate(&block, record)?,
                 _ => {}
             }
@@ -610,7 +600,6 @@ impl<'a> Replayer<'a> {
             Some(Annotation::OwnBytes(len)) => {
                 self.own_end = len.saturating_add(block.offset + record.bytes().end as u64);
             }
-            Some(Annotation::UnloggedWrites) => self.has_unlogged_writes = true,
             _ => {}
         }
         Ok(())

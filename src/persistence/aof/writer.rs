@@ -55,8 +55,6 @@ pub(super) struct AofWriter {
     closed_files: Vec<Arc<File>>,
     /// The time of the last `#TS` annotation, in Unix seconds.
     last_timestamp: u64,
-    /// The current file has an `#UNLOGGED` annotation.
-    has_marked_unlogged: bool,
     write_failed: bool,
     pub(super) sync_failed: bool,
     error_logged_at: Option<Instant>,
@@ -124,7 +122,6 @@ impl AofWriter {
             next_file: None,
             closed_files: Vec::new(),
             last_timestamp: 0,
-            has_marked_unlogged: false,
             write_failed: false,
             sync_failed: false,
             error_logged_at: None,
@@ -200,8 +197,6 @@ impl AofWriter {
                     aof.closed_files_bytes.fetch_add(self.file.len(), Ordering::Relaxed);
                     self.closed_files.push(self.file.file().clone());
                     self.file = Appender::new(Arc::new(next), 0);
-                    self.has_marked_unlogged = false;
-                    self.mark_unlogged_writes(server);
                     db.into_iter().for_each(|db| self.file.push(select_command(db)));
                 }
                 Some((_, Event::ReplId(repl_id))) => self.repl_id = Some(repl_id),
@@ -232,18 +227,8 @@ impl AofWriter {
         true
     }
 
-    fn mark_unlogged_writes(&mut self, server: &Server) {
-        if !self.has_marked_unlogged && server.status.has_unlogged_writes.load(Ordering::Relaxed) {
-            self.has_marked_unlogged = true;
-            self.file.push(b"#UNLOGGED\r\n".to_vec().into());
-        }
-    }
-
     /// Queues the log up to offset `limit` for writing.
     fn enqueue_until(&mut self, limit: u64, server: &Server) {
-        if !self.pending.is_empty() {
-            self.mark_unlogged_writes(server);
-        }
         let pending_bytes: u64 = self.pending.iter().map(|part| part.len() as u64).sum();
         let len = pending_bytes.min(limit.saturating_sub(self.offset));
         if len > 0 && server.config.aof_timestamp_enabled.get() {

@@ -29,7 +29,6 @@ use crate::persistence::Persistence;
 use crate::persistence::checkpoint::STUBS_AUX_FIELD;
 use crate::persistence::snapshot::{COMPRESSED_AUX_FIELD, LOST_SLOTS_AUX_FIELD};
 use crate::server::Server;
-use crate::server::replication::UNLOGGED_AUX_FIELD;
 use crate::server::search::Catalog;
 use crate::server::slot_migrations::{MigrationState, RedisImport, SlotRanges};
 use crate::tiering::LoadDemoter;
@@ -185,7 +184,6 @@ impl<'a> Loader<'a> {
                     {
                         self.importing.push((import.name, import.ranges));
                     }
-                    self.stats.lacks_unlogged_writes |= name == UNLOGGED_AUX_FIELD.as_bytes();
                     if name == STUBS_AUX_FIELD.as_bytes() {
                         self.dispatch_batch()?;
                         self.batch.blocks = self.blocks.take_if(|_| value == b"1");

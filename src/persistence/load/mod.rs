@@ -63,8 +63,6 @@ pub struct LoadStats {
     pub is_compressed: bool,
     /// The replication position that the snapshot records.
     pub log: LogPosition,
-    /// The snapshot has the field `tsubame-unlogged`.
-    pub lacks_unlogged_writes: bool,
 }
 
 /// A position in the replication stream, as recorded in an RDB file or an AOF.
@@ -195,10 +193,6 @@ impl StagedLoad {
             })?;
         } else if !info.importing.is_empty() && server.tracks_imports() {
             server.restore_slot_imports(info.importing);
-        }
-        if stats.lacks_unlogged_writes || options.link_generation.is_some() {
-            let order = std::sync::atomic::Ordering::Relaxed;
-            server.status.has_unlogged_writes.store(stats.lacks_unlogged_writes, order);
         }
         *Persistence::of(server).loading.last.lock() = stats;
         Ok(stats)

@@ -166,7 +166,7 @@ impl Server {
             true => is_read_only || !is_module_key_conflict(error),
             false => is_unsupported(error, is_read_only),
         };
-        if is_lost && !self.status.has_unlogged_writes.load(Ordering::Relaxed) {
+        if is_lost {
             return !self.skips_unsupported_commands();
         }
         // As in Valkey, a writable replica is allowed to differ from its primary.

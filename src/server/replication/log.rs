@@ -11,9 +11,6 @@ use tsubame_storage::oplog::PendingWrites;
 use super::ReplId;
 use crate::server::Server;
 
-/// The RDB auxiliary field of data that may differ from other nodes by writes that were not logged.
-pub const UNLOGGED_AUX_FIELD: &str = "tsubame-unlogged";
-
 impl Server {
     /// Continues the replication history of the data loaded at startup, so that former replicas can
     /// resynchronize partially.
@@ -41,18 +38,11 @@ impl Server {
         let (offset, db) = self.engine.oplog.end_and_db();
         // If the next record selects its own database, any value will do.
         let db = if is_replica { self.replication.selected_db() } else { db.unwrap_or(0) };
-        let position = [
+        vec![
             ("repl-stream-db", db.to_string()),
             ("repl-id", repl_id.to_string()),
             ("repl-offset", offset.to_string()),
-        ];
-        position.into_iter().chain(self.unlogged_writes_aux_field()).collect()
-    }
-
-    /// Returns [`UNLOGGED_AUX_FIELD`] if it applies to a snapshot of this server.
-    pub fn unlogged_writes_aux_field(&self) -> Option<(&'static str, String)> {
-        let applies = self.status.has_unlogged_writes.load(Ordering::Relaxed);
-        applies.then(|| (UNLOGGED_AUX_FIELD, "1".to_owned()))
+        ]
     }
 
     /// Returns `true` if Redis 7 may read the log, as a replica or from the AOF. Commands that it

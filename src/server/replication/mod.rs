@@ -21,7 +21,6 @@ use tokio::task::AbortHandle;
 pub use eligibility::{Halt, PromotionBlocker};
 pub use failover::{Failover, FailoverState};
 pub use history::{ReplHistory, ReplId};
-pub use log::UNLOGGED_AUX_FIELD;
 
 pub(crate) use self::settings::REPLAY_SETTINGS;
 use crate::server::command::{Completion, WaitTarget};

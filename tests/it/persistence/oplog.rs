@@ -159,7 +159,7 @@ fn transactions_and_scripts_propagate_atomically() {
             (
                 "EVAL redis.set_repl(redis.REPL_NONE)redis.call('set','a',5)\
                  redis.set_repl(redis.REPL_ALL)redis.call('incr','a') 0",
-                "MULTI; PING tsubame-unlogged; incr a; EXEC",
+                "MULTI; set a 5; incr a; EXEC",
             ),
             ("INCR a", "INCR a"),
             ("PUBLISH channel message", ""),

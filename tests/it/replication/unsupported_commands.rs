@@ -332,42 +332,16 @@ fn promotion_resynchronizes_the_replicas_that_have_used_their_own_clocks() {
 }
 
 #[test]
-fn server_loads_its_aof_if_a_module_write_depends_on_an_unlogged_write() {
-    let mut server = start(AOF);
+fn script_cannot_keep_a_write_from_the_replicas_or_the_aof() {
+    let (mut primary, replica) = (start(AOF), start(""));
+    link(&replica, &primary);
     let script = "redis.set_repl(redis.REPL_NONE) redis.call('JSON.SET', 'j', '$', '[]')";
-    server.client().call(&["EVAL", script, "0"]);
-    assert_eq!(call(&mut server.client(), "JSON.ARRAPPEND j . 1"), ":1");
-    crash_and_restart(&mut server, AOF);
-    assert!(server.log().contains("without the data of 1 failed write"), "{}", server.log());
-}
-
-#[test]
-fn replica_continues_if_a_write_depends_on_an_unlogged_write() {
-    for options in [AOF, ""] {
-        let (primary, mut replica, chained) = (start(""), start(options), start(""));
-        link(&replica, &primary);
-        let script = "redis.set_repl(redis.REPL_NONE) redis.call('JSON.SET', 'j', '$', '{}') \
-            redis.call('HSET', 'h', 'f', 1) redis.set_repl(redis.REPL_ALL) \
-            return redis.call('JSON.SET', 'j', '$.a', 1)";
-        let client = &mut primary.client();
-        assert_eq!(call(client, "HSET h f text"), ":1");
-        assert_eq!(client.call(&["EVAL", script, "0"]).to_string(), "+OK");
-        let write = |client: &mut _| {
-            assert_replies(client, &[("JSON.SET j $.b 1", "+OK"), ("HINCRBY h f 0", ":1")]);
-        };
-        write(client);
-        wait_for(&replica, &primary);
-        if options == AOF {
-            rewrite_aof(&replica)
-        } else {
-            expect_ok(&replica, "SAVE")
-        }
-        crash_and_restart(&mut replica, options);
-        link(&replica, &primary);
-        link(&chained, &replica);
-        write(client);
-        [&replica, &chained].into_iter().for_each(|replica| wait_for(replica, &primary));
-    }
+    primary.client().call(&["EVAL", script, "0"]);
+    assert_eq!(call(&mut primary.client(), "JSON.ARRAPPEND j . 1"), ":1");
+    wait_for(&replica, &primary);
+    assert_eq!(call(&mut replica.client(), "JSON.GET j"), r#""[1]""#);
+    crash_and_restart(&mut primary, AOF);
+    assert_eq!(call(&mut primary.client(), "JSON.GET j"), r#""[1]""#);
 }
 
 const DOCUMENT: &str =

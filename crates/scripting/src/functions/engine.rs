@@ -15,9 +15,7 @@ use super::library::{Library, LibrarySource};
 use super::register::RegisteredFunction;
 use super::registry::{Registry, SharedRegistry};
 use crate::context::{LuaContext, ScriptResp};
-use crate::host::{
-    CallOutcome, Interrupt, InvalidCommand, LogLevel, ReplicationTargets, ScriptHost,
-};
+use crate::host::{CallOutcome, Interrupt, InvalidCommand, LogLevel, ScriptHost};
 use crate::interpreter::{ScriptCall, ScriptOutcome};
 use crate::lua::{Frame, FunctionRef, LuaState};
 use crate::shebang::ScriptFlags;
@@ -298,8 +296,6 @@ impl ScriptHost for LoadHost {
             level.write(message);
         }
     }
-
-    fn set_replication(&mut self, _targets: ReplicationTargets) {}
 
     fn tick(&mut self) -> Interrupt {
         match Instant::now() < self.deadline {

@@ -26,8 +26,6 @@ pub enum Annotation<'a> {
     /// `#TIME:` gives the Unix time in milliseconds that a replica has used for commands that its
     /// primary sent without one.
     ReplayTime(u64),
-    /// `#UNLOGGED` means that later commands can depend on writes that are not in the file.
-    UnloggedWrites,
     /// `#TSUBAME:` gives the number of following bytes that Tsubame has written. Another server may
     /// have appended the rest of the file.
     OwnBytes(u64),
@@ -87,7 +85,6 @@ impl Block {
                 Some(Annotation::LogPosition(id, parse_u64(offset.trim_ascii())?))
             }
             (b"TIME", value) => parse_u64(value).map(Annotation::ReplayTime),
-            (b"UNLOGGED", _) => Some(Annotation::UnloggedWrites),
             (b"TSUBAME", value) => parse_u64(value).map(Annotation::OwnBytes),
             _ => None,
         }

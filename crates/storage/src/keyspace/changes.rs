@@ -48,9 +48,7 @@ impl Keyspace<'_> {
         let log = &mut self.effects.log;
         if log.is_enabled {
             log.mark_rewritten();
-            if !log.is_muted {
-                log.push_with(self.db, build);
-            }
+            log.push_with(self.db, build);
         }
     }
 

@@ -12,10 +12,6 @@ use tsubame_base::protocol::{
 };
 use tsubame_base::shard::SLOTS;
 
-/// The message of a `PING` that stands for writes that a script has kept from the log. Later writes
-/// can depend on them, and so may fail on a replica. Redis and Valkey ignore the message.
-pub(super) const UNLOGGED_MESSAGE: &[u8] = b"tsubame-unlogged";
-
 /// The prefix of the `PING` message that precedes the deletions of a lost slot in the log. The slot
 /// number follows.
 ///
@@ -55,8 +51,6 @@ pub enum RecordKind {
     Keepalive,
     /// `PING` with the number of a slot that the primary no longer owns.
     DropSlot(u16),
-    /// `PING` in the place of writes that a script has kept from the log.
-    UnloggedWrites,
     /// `REPLCONF`. `wants_ack` is set for `GETACK`.
     ReplConf {
         wants_ack: bool,
@@ -267,10 +261,9 @@ fn classify(args: &Args<'_>, format: LogFormat) -> Result<RecordKind, DecodeErro
             let number = args.get(1).filter(|_| args.len() == 2).and_then(parse_i64);
             RecordKind::Select(number.and_then(|it| it.try_into().ok()).unwrap_or(-1))
         }
-        () if is("ping") => match args.get(1) {
-            Some(UNLOGGED_MESSAGE) => RecordKind::UnloggedWrites,
-            text => text.and_then(dropped_slot).map_or(RecordKind::Keepalive, RecordKind::DropSlot),
-        },
+        () if is("ping") => {
+            args.get(1).and_then(dropped_slot).map_or(RecordKind::Keepalive, RecordKind::DropSlot)
+        }
         () if is("replconf") => RecordKind::ReplConf { wants_ack: args.is(1, "getack") },
         () if is_migration && is("cluster") && args.len() > 2 && args.is(1, "syncslots") => {
             RecordKind::SyncSlots
@@ -301,7 +294,6 @@ mod tests {
         ("MULTI", Multi),
         ("Exec", Exec),
         ("PING", Keepalive),
-        ("PING tsubame-unlogged", UnloggedWrites),
         ("PING tsubame-drop-slot:16383", DropSlot(16383)),
         ("PING tsubame-drop-slot:16384", Keepalive),
         ("REPLCONF GETACK *", ReplConf { wants_ack: true }),

@@ -4,7 +4,6 @@ use tsubame_base::protocol::Args;
 use tsubame_base::sys::CapacityCheck;
 
 use super::Oplog;
-use super::decoder::UNLOGGED_MESSAGE;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
@@ -19,10 +18,6 @@ pub struct PendingWrites {
     pub is_loading: bool,
     /// Whether Pub/Sub messages are propagated too.
     pub logs_messages: bool,
-    /// The running script has turned propagation off.
-    pub is_muted: bool,
-    /// The current transaction contains [`UNLOGGED_MESSAGE`].
-    pub has_unlogged_message: bool,
     /// Suppresses the `MULTI` and `EXEC` around the commands that one client command produces, so
     /// that they are applied independently.
     pub skip_multi: bool,
@@ -153,15 +148,6 @@ impl PendingWrites {
     pub fn end_command(&mut self, db: u16, args: &Args<'_>) {
         let flags = std::mem::take(&mut self.flags).0;
         let flags = flags & (PropagationFlags::DIRTY | PropagationFlags::REWRITTEN);
-        if self.is_muted {
-            if flags != 0
-                && self.is_enabled
-                && !std::mem::replace(&mut self.has_unlogged_message, true)
-            {
-                self.push(db, [b"PING", UNLOGGED_MESSAGE].into_iter());
-            }
-            return;
-        }
         if flags != PropagationFlags::DIRTY {
             return;
         }
@@ -198,7 +184,7 @@ impl PendingWrites {
     /// Buffers a command that uses no database before the current transaction, unless propagation is
     /// off. A replica that does not know the command would otherwise discard the whole transaction.
     pub fn push_before_transaction(&mut self, args: &[&[u8]]) {
-        if self.is_enabled && !self.is_muted {
+        if self.is_enabled {
             let mut command = Vec::new();
             write_command(&mut command, args.iter().copied());
             self.insert_at_transaction_start(&command);
@@ -239,7 +225,6 @@ impl PendingWrites {
         }
         self.transaction_commands = 0;
         self.transaction_start = self.bytes.len();
-        self.has_unlogged_message = false;
         self.flags = PropagationFlags::default();
     }
 
@@ -257,7 +242,6 @@ impl PendingWrites {
         self.bytes.truncate(savepoint.len);
         (self.first, self.db) = (savepoint.first, savepoint.db);
         (self.transaction_start, self.transaction_commands) = (savepoint.len, 0);
-        self.has_unlogged_message = false;
         self.flags = PropagationFlags::default();
     }
 

@@ -31,8 +31,6 @@ impl ScriptHost for TickCounter {
 
     fn log(&mut self, _: LogLevel, _: &[u8]) {}
 
-    fn set_replication(&mut self, _: ReplicationTargets) {}
-
     fn tick(&mut self) -> Interrupt {
         self.ticks += 1;
         if self.ticks < self.stops_at { Interrupt::Continue } else { Interrupt::Stop("stopped") }
