@@ -104,11 +104,9 @@ pub struct TimelineManifest {
     pub renamed_commands: Vec<(String, String)>,
     /// The primary served slots but had no keys at the first snapshot.
     pub has_started_empty: bool,
-    /// `None` until the log is being read, and in the manifests of earlier versions.
-    #[serde(default)]
+    /// `None` until the log is being read.
     pub ancestry: Option<Ancestry>,
     /// The limits of a primary that has tiered storage.
-    #[serde(default)]
     pub tier: Option<TierLimits>,
     /// The log is complete up to this time.
     pub time_ms: u64,

@@ -6,7 +6,6 @@
 use std::iter::successors;
 use std::sync::atomic::Ordering;
 
-use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Error, Kind, Location, Name, Number, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -14,13 +13,10 @@ use crate::commands::{CommandError, CommandResult, Cx};
 
 /// Completes a write that has set [`Budget::differs_from_redis`].
 #[cold]
-pub(super) fn finish_write(cx: &Cx<'_>, args: &Args<'_>) -> CommandResult {
+pub(super) fn finish_write(cx: &Cx<'_>) -> CommandResult {
     cx.server.status.has_diverging_writes.store(true, Ordering::Relaxed);
     let is_foreign = cx.is_replay() && !cx.client.info.is_tsubame.load(Ordering::Relaxed);
-    // Earlier builds did not identify themselves, and logged such a write as in `jSON.DEL`.
-    let has_old_mark = matches!(args.at(0), [b'a'..=b'z', rest @ ..]
-        if !rest.iter().any(u8::is_ascii_lowercase));
-    if is_foreign && !has_old_mark {
+    if is_foreign {
         return Err(CommandError::err("this write may have had another result in Redis"));
     }
     Ok(())

@@ -415,10 +415,8 @@ fn json_write_with_another_result_in_redis_is_reported_unless_tsubame_logged_it(
     }
     for (count, line) in (1..).zip(DIVERGING_WRITES) {
         // Some of these writes change nothing here, and so are not logged.
-        let unmarked = replay(&format!("DEBUG REPLICATE {line}"));
-        assert_eq!(unmarked, (count.to_string(), digest(&own)), "{line}");
-        // An earlier build does not identify itself either, but marks the write.
-        assert_eq!(replay(&format!("DEBUG REPLICATE j{}", &line[1..])), unmarked, "{line}");
+        let result = replay(&format!("DEBUG REPLICATE {line}"));
+        assert_eq!(result, (count.to_string(), digest(&own)), "{line}");
     }
     wait_for(&chained, &foreign);
     let before = digest(&foreign);
@@ -452,20 +450,16 @@ fn diverging_json_write_stops_the_load_only_if_another_server_has_appended_it() 
     let path = server.dir().join("appendonlydir/appendonly.aof.1.incr.aof");
     let file = fs::read(&path).unwrap();
     assert!(String::from_utf8_lossy(&file).contains("JSON.NUMPOWBY"));
-    let append = |name: &str| {
-        let mut bytes = file.clone();
-        encode(&mut bytes, &["JSON.SET", "j", "$", "4"]);
-        encode(&mut bytes, &[name, "j", "$", "-1"]);
-        fs::write(&path, bytes).unwrap();
-    };
-    append("JSON.NUMPOWBY");
+    let mut bytes = file.clone();
+    encode(&mut bytes, &["JSON.SET", "j", "$", "4"]);
+    encode(&mut bytes, &["JSON.NUMPOWBY", "j", "$", "-1"]);
+    fs::write(&path, bytes).unwrap();
     let dir = server.dir().to_str().unwrap();
     let error = Server::startup_error(&["--appendonly", "yes", "--dir", dir]);
     assert!(error.contains("another result in Redis"), "{error}");
-    // The mark of an earlier build.
-    append("jSON.NUMPOWBY");
+    fs::write(&path, file).unwrap();
     server.start_again(&["--appendonly", "yes"]);
-    assert_replies(&mut server.client(), &[("JSON.GET j", r#""0.25""#)]);
+    assert_replies(&mut server.client(), &[("JSON.GET j", r#""0.5""#)]);
     // The header of a torn write does not cover what is appended after the repair.
     assert_replies(&mut server.client(), &[(&format!("SET long {}", "x".repeat(5000)), "+OK")]);
     server.kill();

@@ -58,10 +58,6 @@ struct Saved {
     metadata: Option<Metadata>,
     /// An incarnation, and the condition under which the next run continues it.
     incarnation: Option<(u64, Condition)>,
-    /// Not set by the builds that had no `nodes.conf.synced`.
-    #[serde(default)]
-    has_synced_file: bool,
-    #[serde(default)]
     local: Local,
 }
 
@@ -116,7 +112,7 @@ impl NodeFile {
 
     fn save_incarnation(&mut self, incarnation: Option<(u64, Condition)>) -> io::Result<()> {
         let saved = self.saved.clone();
-        self.save(Saved { incarnation, has_synced_file: true, ..saved })
+        self.save(Saved { incarnation, ..saved })
     }
 
     fn save(&mut self, saved: Saved) -> io::Result<()> {
@@ -133,11 +129,11 @@ impl Consensus {
     /// Chooses the incarnation, after the server has loaded its data.
     pub fn data_loaded(&self, loaded: &LoadedData) {
         let (id, offset) = &loaded.position;
-        let Saved { incarnation: saved, has_synced_file, .. } = self.file.lock().saved.clone();
+        let saved = self.file.lock().saved.incarnation.clone();
         let kept = saved.filter(|(incarnation, condition)| match condition {
             Condition::LoadsAof => {
-                let is_complete = !has_synced_file
-                    || self.synced.lock().is_continued_by(*incarnation, &loaded.position);
+                let is_complete =
+                    self.synced.lock().is_continued_by(*incarnation, &loaded.position);
                 if !is_complete {
                     tracing::warn!(
                         "The append-only file does not continue the log that was synced"
