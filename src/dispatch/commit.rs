@@ -182,8 +182,11 @@ impl Executor {
                 || flushed.iter().try_fold(0, |sum, it| it.tables.free_effort()?.checked_add(sum));
             let is_small =
                 keys <= FREE_EFFORT_MAX && effort().is_some_and(|it| it <= FREE_EFFORT_MAX);
-            if !flushed.is_empty() && (is_reported || !is_small) {
+            if !is_small {
                 self.server.memory.lazy_free.free(flushed, keys, is_reported);
+            } else if is_reported {
+                drop(flushed);
+                self.server.memory.lazy_free.record_freed(keys);
             }
         }
     }

@@ -30,7 +30,7 @@ use crate::session::ClientFlags;
 /// prefetched for the whole window before the next.
 const VALUE_PREFETCH_DEPTH: u32 = 3;
 
-/// Replies are sent once they exceed this size, even in the middle of a round.
+/// Replies are sent once their copied bytes exceed this size, even in the middle of a round.
 const OUT_BYTES_SOFT_MAX: usize = 64 * 1024;
 
 /// Maximum time for which completed replies wait for scripts. Sending them before every script

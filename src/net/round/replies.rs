@@ -107,7 +107,7 @@ impl Round {
     /// Returns `true` if the replies so far are small enough to wait for more.
     pub(super) fn can_buffer_more(&self) -> bool {
         let shared_bytes: usize = self.shared.iter().map(|part| part.bytes.len()).sum();
-        self.out.len() + shared_bytes <= OUT_BYTES_SOFT_MAX
+        self.out.len() <= OUT_BYTES_SOFT_MAX && shared_bytes < LONG_BYTES
     }
 
     /// Returns the range of a pipeline's replies in the output.

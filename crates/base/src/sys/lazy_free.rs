@@ -143,6 +143,11 @@ impl LazyFree {
         }
     }
 
+    /// Counts keys that a client has asked to free lazily, but that were too few for the thread.
+    pub fn record_freed(&self, objects: usize) {
+        self.counts.freed.fetch_add(objects, Ordering::Relaxed);
+    }
+
     /// Returns the number of keys waiting to be freed.
     pub fn pending(&self) -> usize {
         self.counts.pending.load(Ordering::Relaxed)
