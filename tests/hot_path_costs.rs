@@ -237,6 +237,17 @@ fn pipeline_of_large_values_needs_fewer_reads_than_values() {
 }
 
 #[test]
+fn pipeline_of_large_replies_costs_one_write() {
+    let mut stream = lock_server();
+    exchange(&mut stream, &encode_request(&["SET", "large", &"v".repeat(20_000)]), 5, 1);
+    let batch = encode_request(&["GET", "large"]).repeat(8);
+    let (_, before) = syscall_counts(&mut stream);
+    exchange(&mut stream, &batch, 8 * 20_010, 200);
+    let writes = syscall_counts(&mut stream).1 - before;
+    assert!(writes < 300, "200 pipelines took {writes} writes");
+}
+
+#[test]
 fn scan_does_not_allocate_for_each_key() {
     let mut stream = lock_server();
     for key in 100..200 {

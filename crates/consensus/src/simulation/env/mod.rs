@@ -18,7 +18,8 @@ pub(crate) use disk::{
     Disk, DiskState, RecordFile, disk, in_background, read_to_string, replace_file,
 };
 pub(crate) use network::{
-    Network, Port, Route, RpcStream, deliver, greet, ip_of, machine_at, probe_port, send,
+    Network, Port, Route, RpcStream, deliver, greet, ip_of, is_closed_by_proxy, machine_at,
+    probe_port, send,
 };
 pub(crate) use runtime::RaftRuntime;
 
