@@ -19,6 +19,8 @@ ALERTS = {
     "TsubameNodesMissing": ({"up": "5x20"}, {"up": "6x20"}),
     "TsubameClusterDown": ({"redis_cluster_state": "0x20"}, {"redis_cluster_state": "1x20"}),
     "TsubameReplicationDown": ({"redis_master_link_up": "0x20"}, {"redis_master_link_up": "1x20"}),
+    "TsubameReplicaNotPromotable": ({'tsubame_replica_promotion_blocker,reason="halted"': "1x20"},
+                                    {'tsubame_replica_promotion_blocker,reason="none"': "1x20"}),
     "TsubamePrimaryWithoutReplica": ({"redis_connected_slaves": "0x20"}, {"redis_connected_slaves": "0x20", "redis_master_link_up": "1x20"}),
     "TsubameShardUnavailable": ({'tsubame_cluster_shard_state,state="too-few-copies"': "1x20"},
                                 {'tsubame_cluster_shard_state,state="serving"': "1x20"}),

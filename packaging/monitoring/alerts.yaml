@@ -21,6 +21,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The replica {{ $labels.instance }} has no link to its primary.
+      - alert: TsubameReplicaNotPromotable
+        expr: >-
+          max without (reason) (tsubame_replica_promotion_blocker{job=~"tsubame.*", reason!="none"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The replica {{ $labels.instance }} cannot be promoted. See replica_promotion_blocker in INFO.
       # A job with one target is not expected to have a replica.
       - alert: TsubamePrimaryWithoutReplica
         expr: >-

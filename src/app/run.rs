@@ -1,6 +1,7 @@
 //! Starts the server from a configuration, runs its workers, and shuts it down.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, OnceLock};
@@ -67,6 +68,11 @@ pub enum RunError {
     Archive(#[from] archive::StartError),
     #[error("Failed to configure TLS: {0}")]
     Tls(#[from] TlsError),
+    #[error(
+        "Cannot save snapshots in {0:?}: {1}. Set dir to a writable directory, or disable snapshots \
+         with save \"\""
+    )]
+    UnwritableDir(PathBuf, io::Error),
     #[error("{0}")]
     OpenFiles(String),
     #[error(transparent)]
@@ -155,6 +161,8 @@ fn open(config: Arc<Config>, declared: &[UserDeclaration]) -> Result<Opened, Run
         huge_pages::disable();
     }
     persistence::temp_files::remove_stale(&config);
+    persistence::save::check_directory(&config)
+        .map_err(|error| RunError::UnwritableDir(config.dir.get().to_path_buf(), error))?;
     let node = cluster::prepare(&config)?;
     banner::show(&config, config.cluster_enabled.get(), threads);
     let tls = Tls::default();

@@ -4,6 +4,7 @@
 //! leaves a loadable file.
 
 use std::fs::File;
+use std::io::ErrorKind::{AlreadyExists, QuotaExceeded, StorageFull};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -321,6 +322,21 @@ enum SaveError {
 /// Returns the path of the RDB file, according to the current settings.
 pub fn rdb_path(config: &Config) -> PathBuf {
     config.dir.get().join(config.dbfilename.path())
+}
+
+/// Fails if save points are set, but no file can be created in `dir`. The server would otherwise
+/// accept writes that it can never save, and then refuse to shut down.
+pub fn check_directory(config: &Config) -> io::Result<()> {
+    if config.save.get().is_empty() {
+        return Ok(());
+    }
+    let path = temp_file_path(&config.dir.get());
+    match File::create_new(&path).and_then(|_| std::fs::remove_file(&path)) {
+        // A server with a full disk can still serve reads. The name can be in use by a server in
+        // another PID namespace.
+        Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded | AlreadyExists) => Ok(()),
+        result => result,
+    }
 }
 
 fn temp_file_path(dir: &Path) -> PathBuf {

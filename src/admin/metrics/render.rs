@@ -50,7 +50,7 @@ pub(super) fn render(server: &Server, counts: Option<&KeyspaceCounts>, format: F
         }
     }
     write_cluster(&mut page, &fields);
-    write_consistency(&mut page, &fields);
+    write_states(&mut page, &fields);
     write_primary_link(&mut page, &fields);
     write_replicas(&mut page, &fields);
     if counts.is_some() {
@@ -165,10 +165,11 @@ fn write_identity(page: &mut Exposition, server: &Server, fields: &Fields<'_>) {
         .sample(&[("version", TSUBAME_VERSION)], 1);
 }
 
-fn write_consistency(page: &mut Exposition, fields: &Fields<'_>) {
+fn write_states(page: &mut Exposition, fields: &Fields<'_>) {
     for (field, metric, label) in [
         ("cluster_consistency", "tsubame_cluster_consistency", "mode"),
         ("cluster_shard_state", "tsubame_cluster_shard_state", "state"),
+        ("replica_promotion_blocker", "tsubame_replica_promotion_blocker", "reason"),
     ] {
         if let Some(&value) = fields.get(field) {
             page.family(metric, MetricType::Gauge, format_args!("The INFO field {field}."))

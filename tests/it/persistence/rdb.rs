@@ -547,3 +547,13 @@ fn clients_get_a_loading_error_during_a_long_load() {
     wait_until("loading ends", || info(client, "persistence", "loading") == "0");
     assert_replies(client, &[("DBSIZE", ":1000"), ("GET key:1", "\"value:1\"")]);
 }
+
+/// Even root cannot create a file in `/proc`.
+#[cfg(target_os = "linux")]
+#[test]
+fn unwritable_directory_prevents_the_start_unless_snapshots_are_off() {
+    let error = Server::startup_error(&["--dir", "/proc"]);
+    assert!(error.contains(r#"Cannot save snapshots in "/proc""#), "{error}");
+    let server = Server::start(&["--dir", "/proc", "--save", ""]);
+    assert_eq!(server.client().call(&["SET", "a", "1"]).to_string(), "+OK");
+}

@@ -6,7 +6,6 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::{fs, thread};
 
 use crate::admin::http::AdminServer;
-use crate::migration::slots::rewrite_aof;
 use crate::replication::full_sync::{crash_and_restart, expect_ok, info_field, start};
 use crate::replication::links::{OPTIONS, digest, replicaof, wait_for};
 use crate::support::commands::{assert_replies, call};
@@ -80,6 +79,8 @@ fn halted_replica_withholds_the_transaction_and_is_not_promoted() {
     send_together(&primary, &replica.server, &lines);
     await_halt(&replica.server, "newcommand");
     assert_eq!(replica.get("/ready").status, 503);
+    let metric = r#"tsubame_replica_promotion_blocker{reason="halted"} 1"#;
+    assert!(replica.get("/metrics").body.contains(metric));
     let replica = replica.server;
     wait_for(&chained, &replica);
     for server in [&replica, &chained] {

@@ -34,6 +34,12 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: The replica {{ $pod }} has no link to its primary.
+        - alert: TsubameReplicaNotPromotable
+          expr: max without (reason) (tsubame_replica_promotion_blocker{ {{- $matchers }}, reason!="none"}) == 1
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: The replica {{ $pod }} cannot be promoted. See replica_promotion_blocker in INFO.
         - alert: TsubamePrimaryWithoutReplica
           expr: redis_connected_slaves{{ $nodes }} == 0 unless on (pod) redis_master_link_up{{ $nodes }}
           for: 10m
