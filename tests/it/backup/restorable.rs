@@ -60,6 +60,42 @@ fn queues_larger_than_memory_are_restored_within_it() {
 }
 
 #[test]
+fn restore_reads_each_key_back() {
+    let (storage, source) = (Storage::directory(), start_target());
+    let push = |n: usize| vec!["RPUSH".to_owned(), format!("list{}", n % 2), format!("{n:04000}")];
+    pipeline::<String>(&mut source.client(), (0..600).map(push));
+    ["SET small 1", "SAVE"].iter().for_each(|line| ok(&source, line));
+    let file = source.dir().join("dump.rdb");
+    let restore = |target: &Server| format!("restore {} --to {}", file.display(), address(target));
+    // These targets accept each write, but reply with something else when it is read back.
+    for (command, other, count, key) in
+        [("DUMP", "GET", 1, "small"), ("DUMP-DIGEST", "LINDEX", 2, "list1")]
+    {
+        let config = format!("rename-command {command} \"\"\nrename-command {other} {command}");
+        let target = Server::start_with_file(&config);
+        let report = storage.run(&restore(&target));
+        assert_eq!(report["error"], format!("{count} of the 3 restored key(s) differ"));
+        assert!(report["warnings"].to_string().contains(key), "{report:#}");
+        assert_eq!(call(&mut target.client(), "DBSIZE"), ":3");
+    }
+    let target = start_target();
+    ok(&target, "ACL SETUSER default -dump");
+    storage.fail(&restore(&target), "NOPERM");
+    ok(&target, "ACL SETUSER default +dump");
+    storage.succeed(&restore(&target));
+    assert_eq!(data(&[&target]), data(&[&source]));
+}
+
+/// The first copy of the key stands for a write of another client.
+#[test]
+fn restore_does_not_overwrite_a_key_that_appears_meanwhile() {
+    let (source, target) = (stopped_server_with_rdb(&[STRING_KEY, STRING_KEY]), start_target());
+    let file = source.dir().join("dump.rdb");
+    let restore = format!("restore {} --to {}", file.display(), address(&target));
+    Storage::directory().fail(&restore, "BUSYKEY");
+}
+
+#[test]
 fn module_data_is_dropped_only_on_request() {
     let (storage, source) =
         (Storage::directory(), stopped_server_with_rdb(&[STRING_KEY, DICTIONARY]));

@@ -4,8 +4,6 @@
 mod args;
 mod create;
 mod list;
-mod load;
-mod rdb_file;
 mod replay;
 mod restore;
 mod stage;

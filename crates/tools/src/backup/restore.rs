@@ -1,7 +1,7 @@
 //! `tsubame backup restore`.
 //!
 //! The target is changed last. Before that, every needed object is downloaded and verified
-//! ([`super::stage`]), and every key is decoded ([`super::load`]).
+//! ([`super::stage`]), and every key is decoded ([`Restore::prepare`]).
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,11 +16,10 @@ use tsubame_cluster::SlotSet;
 
 use super::args::RestoreArgs;
 use super::list::describe_branch;
-use super::load::{Contents, Target};
-use super::rdb_file::RdbFile;
 use super::stage::{WorkDir, stage_shard, stage_source};
 use super::{load_catalog, open_existing};
 use crate::common::{Error, Interrupt, Report, Result, Session, describe_slots};
+use crate::import::{RdbFile, Restore};
 
 /// The clocks of the servers may be this far ahead of the clock of the tool.
 const CLOCK_TOLERANCE_MS: u64 = 10_000;
@@ -36,8 +35,8 @@ pub(super) async fn run(
 ) -> Result<()> {
     let report = &session.report;
     let dir = WorkDir::create_in(args.work_dir.as_deref())?;
-    let (files, contents, target) = interrupt.or(prepare(session, args, &dir)).await?;
-    let Contents { keys, expired, .. } = contents;
+    let restore = interrupt.or(prepare(session, args, &dir)).await?;
+    let (keys, expired) = (restore.key_count, restore.contents.expired);
     report.set("restore", json!({ "keys": keys, "expired_keys": expired }));
     if expired > 0 {
         report.say(&format!("Skipping {expired} key(s) whose expiry time has passed"));
@@ -47,31 +46,30 @@ pub(super) async fn run(
         report.say("This was a dry run. Nothing has changed.");
         return Ok(());
     }
-    interrupt.or(target.load(session, &files, &contents)).await.map_err(|error| {
+    let different = interrupt.or(restore.run(report)).await.map_err(|error| {
         let advice = "The target is incomplete: empty it before you restore again";
         Error::Other(format!("{}. {advice}", error.to_string().trim_end_matches('.')))
     })?;
+    if different > 0 {
+        return Err(Error::Other(format!("{different} of the {keys} restored key(s) differ")));
+    }
     report.say(&format!("Restored {keys} key(s) to {}.", args.to));
     Ok(())
 }
 
 /// Does everything that leaves the target unchanged.
-async fn prepare(
-    session: &Session,
-    args: &RestoreArgs,
-    dir: &WorkDir,
-) -> Result<(Vec<RdbFile>, Contents, Target)> {
+async fn prepare(session: &Session, args: &RestoreArgs, dir: &WorkDir) -> Result<Restore> {
     // This refuses a wrong target before the download.
-    Target::connect(session, &args.to).await?;
+    Restore::connect(session, &args.to).await?;
     let files = match &args.sources[..] {
         [url] if !Path::new(url).is_file() && !url.ends_with(".rdb") => {
             stage_backup(&session.report, &open_existing(url)?, args, dir).await?
         }
         paths => plain_files(paths, args)?,
     };
-    let contents = Contents::read(&files).await?;
     let is_chosen = args.at.is_some() || !args.id.is_empty() || files[0].slots.is_none();
-    if contents.keys == 0 && !is_chosen {
+    let restore = Restore::prepare(session, files, &args.to, args.allow_gaps).await?;
+    if restore.key_count == 0 && !is_chosen {
         // A server that replaces a lost one starts a backup of its own, empty data set.
         return Err(Error::Other(
             "the newest backup has no keys. Run `tsubame backup list`, and choose an earlier one \
@@ -79,18 +77,7 @@ async fn prepare(
                 .to_owned(),
         ));
     }
-    let mut target = Target::connect(session, &args.to).await?;
-    target.check(&contents).await?;
-    for loss in target.losses(&contents).await {
-        if !args.allow_gaps {
-            return Err(Error::Other(format!(
-                "{loss}. Add --allow-gaps to restore the keys anyway"
-            )));
-        }
-        session.report.warn(loss);
-    }
-    target.warn_about_changes(&session.report, &contents).await?;
-    Ok((files, contents, target))
+    Ok(restore)
 }
 
 fn plain_files(paths: &[String], args: &RestoreArgs) -> Result<Vec<RdbFile>> {

@@ -16,9 +16,9 @@ use tsubame_backup::format::{
 use tsubame_backup::{Store, StoreError};
 use tsubame_storage::aof::reader::own_bytes_header;
 
-use super::rdb_file::RdbFile;
 use super::{file_error, replay};
 use crate::common::{Error, Report, Result};
+use crate::import::RdbFile;
 
 /// The number of concurrent reads of segments.
 const READS_MAX: usize = 16;

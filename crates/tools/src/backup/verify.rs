@@ -11,11 +11,10 @@ use tsubame_backup::format::{FileInfo, Snapshot, TimelineManifest, shard_name, s
 use tsubame_backup::{Store, StoreError};
 use tsubame_cluster::SlotSet;
 
-use super::load::Contents;
 use super::load_catalog;
-use super::rdb_file::RdbFile;
 use super::stage::{DownloadError, LogReader, WorkDir, download, replay_log, segments};
 use crate::common::{Error, Report, Result, Session};
+use crate::import::{Contents, RdbFile};
 
 /// The report names at most this many objects.
 const PROBLEMS_MAX: usize = 100;

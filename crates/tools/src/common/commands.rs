@@ -7,15 +7,8 @@ use tsubame_client::Client;
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Runs commands that are encoded in RESP. Stops after the first pipeline in which one fails.
+/// Calls `observe` with the name of each command before it is sent.
 pub(crate) async fn run_commands(
-    client: &Client,
-    commands: &mut [u8],
-) -> Result<(), tsubame_client::Error> {
-    run_observed_commands(client, commands, |_| {}).await
-}
-
-/// Like [`run_commands`], and calls `observe` with the name of each command before it is sent.
-pub(crate) async fn run_observed_commands(
     client: &Client,
     mut commands: &mut [u8],
     observe: impl Fn(&str),

@@ -44,6 +44,11 @@ impl CompressionEstimate {
         }
     }
 
+    pub(crate) fn merge(&mut self, other: &Self) {
+        other.slots.iter().for_each(|(slot, bytes)| *self.slots.entry(*slot).or_default() += bytes);
+        self.compressed_bytes += other.compressed_bytes + compressed_len(&other.block);
+    }
+
     /// Returns the most bytes that are saved in the slots for which `is_included` holds.
     pub(crate) fn saved_bytes_max(&self, is_included: impl Fn(u16) -> bool) -> u64 {
         let compressed = (self.compressed_bytes + compressed_len(&self.block)) as f64;

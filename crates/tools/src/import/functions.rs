@@ -70,10 +70,15 @@ pub(super) async fn copy(
     let Some(codes) = read(source, losses).await? else { return Ok(()) };
     // As for keys, a source that has restarted must not replace the target's copy.
     source.check_primaries().await?;
+    write(target, &codes, if replaces { "FLUSH" } else { "REPLACE" }).await
+}
+
+/// Loads libraries on each primary, with a policy of `FUNCTION RESTORE`.
+pub(super) async fn write(target: &Deployment, codes: &[Vec<u8>], policy: &str) -> Result<()> {
     let encoder = Encoder { format: Format::Redis10, compress: false };
     let payload = rdb::dump_functions(&encoder, codes.iter().map(Vec::as_slice));
     for node in &target.primaries {
-        restore_functions(node, &payload, if replaces { "FLUSH" } else { "REPLACE" }).await?;
+        restore_functions(node, &payload, policy).await?;
     }
     Ok(())
 }

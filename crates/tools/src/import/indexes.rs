@@ -98,7 +98,7 @@ async fn read(source: &Deployment, losses: &Losses<'_>) -> Result<BTreeMap<Bytes
 }
 
 /// Reports the indexes of the source. Returns a problem if the target has one of their names for
-/// another definition, unless `replaces`, or has a temporary index.
+/// another definition, unless `replaces`.
 pub(super) async fn check(
     report: &Report,
     (source, target): (&Deployment, Option<&Deployment>),
@@ -126,9 +126,6 @@ pub(super) async fn check(
         }
     }
     let Some(node) = target.map(|it| &it.primaries[0]) else { return Ok(None) };
-    if let Some(problem) = check_timers(node).await? {
-        return Ok(Some(problem));
-    }
     for name in list(node).await?.unwrap_or_default() {
         let own = read_index(node, &name).await?;
         if let Some(wanted) = indexes.get(&name).filter(|_| !replaces)
@@ -141,7 +138,7 @@ pub(super) async fn check(
 }
 
 /// Returns a problem if a node that is to receive keys has a temporary index.
-pub(crate) async fn check_timers(node: &Node) -> Result<Option<String>> {
+pub(super) async fn check_timers(node: &Node) -> Result<Option<String>> {
     for name in list(node).await?.unwrap_or_default() {
         if read_index(node, &name).await?.is_some_and(|index| index.is_temporary) {
             return Ok(Some(format!(
@@ -277,7 +274,7 @@ pub(super) async fn wait_until_built(target: &Deployment) -> Result<()> {
     Ok(())
 }
 
-async fn call<'a, T: FromReply>(
+pub(super) async fn call<'a, T: FromReply>(
     node: &Node,
     command: &str,
     args: impl IntoIterator<Item = &'a Bytes>,
@@ -287,7 +284,7 @@ async fn call<'a, T: FromReply>(
     request.as_().await.map_err(|error| node.error(command, error))
 }
 
-async fn list(node: &Node) -> Result<Option<Vec<Bytes>>> {
+pub(super) async fn list(node: &Node) -> Result<Option<Vec<Bytes>>> {
     unless_refused(call(node, "FT._LIST", []).await)
 }
 

@@ -12,11 +12,11 @@ use crate::common::{Error, Report, Result};
 /// The JSON output names this many keys. The text output of the preflight names all.
 const KEYS_MAX: usize = 10_000;
 
-const REMEDY: &str = "Use --accept-losses to import the rest";
-
 pub(super) struct Losses<'a> {
     report: &'a Report,
     are_accepted: bool,
+    /// Names the option that accepts losses.
+    remedy: &'static str,
     /// For each database and name: the cause, and whether the key is copied at all.
     keys: RefCell<BTreeMap<(u32, Key), (String, bool)>>,
     /// The keys that did not fit into `keys`.
@@ -27,10 +27,11 @@ pub(super) struct Losses<'a> {
 }
 
 impl<'a> Losses<'a> {
-    pub(super) fn new(report: &'a Report, are_accepted: bool) -> Self {
+    pub(super) fn new(report: &'a Report, are_accepted: bool, remedy: &'static str) -> Self {
         Self {
             report,
             are_accepted,
+            remedy,
             keys: RefCell::default(),
             unlisted_count: Cell::new(0),
             others: RefCell::default(),
@@ -81,7 +82,7 @@ impl<'a> Losses<'a> {
     /// Returns the problem that the losses so far are, unless they are accepted.
     pub(super) fn end_preflight(&self) -> Option<String> {
         self.is_preflight_done.set(true);
-        self.summary().filter(|_| !self.are_accepted).map(|summary| format!("{summary}. {REMEDY}"))
+        self.summary().filter(|_| !self.are_accepted).map(|it| format!("{it}. {}", self.remedy))
     }
 
     pub(super) fn summary(&self) -> Option<String> {
@@ -110,7 +111,7 @@ impl<'a> Losses<'a> {
 
     fn announce(&self, description: &str) -> Result<()> {
         if self.is_preflight_done.get() && !self.are_accepted {
-            return Err(Error::Other(format!("{description}. {REMEDY}")));
+            return Err(Error::Other(format!("{description}. {}", self.remedy)));
         }
         self.report.say(&format!("Loss: {description}."));
         Ok(())

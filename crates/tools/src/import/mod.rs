@@ -2,8 +2,8 @@
 //!
 //! The tool copies values, not commands, so it works for multi-key commands across slots. After the
 //! [`preflight`], [`transfer`] reads keys from the [`source`] and writes them to the [`target`].
-//! Keyspace notifications ([`feed`]) name the keys that must be copied again. See
-//! `docs/internals/import.md`.
+//! Keyspace notifications ([`feed`]) name the keys that must be copied again. A [`restore`] has RDB
+//! files as its source. See `docs/internals/import.md`.
 
 mod activity;
 mod args;
@@ -12,12 +12,16 @@ mod dump;
 mod export;
 mod feed;
 mod functions;
-pub(crate) mod indexes;
+mod indexes;
 mod losses;
 mod payloads;
 mod preflight;
+mod rdb_file;
+mod restore;
 mod rules;
 mod source;
+mod stored;
+mod survey;
 mod target;
 mod transfer;
 
@@ -25,6 +29,8 @@ use std::io;
 
 pub(super) use self::args::Args;
 use self::losses::Losses;
+pub(super) use self::rdb_file::{Contents, RdbFile};
+pub(super) use self::restore::Restore;
 use self::source::SourceSide;
 use self::transfer::Transfer;
 use crate::ServerCommands;
@@ -34,7 +40,8 @@ type Key = bytes::Bytes;
 
 pub(super) fn run(args: &Args, commands: ServerCommands) -> io::Result<()> {
     let (session, interrupt) = (args.session()?, Interrupt::register()?);
-    let losses = Losses::new(&session.report, args.accept_losses);
+    let remedy = "Use --accept-losses to import the rest";
+    let losses = Losses::new(&session.report, args.accept_losses, remedy);
     let result = block_on(import(&session, args, commands, &losses, &interrupt))?;
     losses.add_to_report();
     session.report.finish(result.as_ref().err());

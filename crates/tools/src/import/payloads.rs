@@ -111,6 +111,12 @@ struct Connection {
 
 type Reader = PeerConnection<ReadHalf<RawStream>>;
 
+impl From<Bytes> for Payload {
+    fn from(bytes: Bytes) -> Self {
+        Self { bytes, ..Self::default() }
+    }
+}
+
 impl Payload {
     pub(super) fn len(&self) -> u64 {
         if self.is_in_file() { self.file_len } else { self.bytes.len() as u64 }
@@ -272,8 +278,13 @@ impl PayloadClient {
         Ok(dumps.into_iter().map(|(_, dump)| dump).collect())
     }
 
-    /// Creates or replaces a key without a TTL.
-    pub(super) async fn restore(&self, key: &[u8], payload: &Payload) -> Result<()> {
+    /// Creates a key without a TTL. Fails if it exists, unless `replaces`.
+    pub(super) async fn restore(
+        &self,
+        key: &[u8],
+        payload: &Payload,
+        replaces: bool,
+    ) -> Result<()> {
         let primary = self.primaries.iter().find(|it| it.slots.contains(Slot::of(key).get()));
         let primary = primary.ok_or(TransferError::NoOwner)?;
         // The connection is not kept, because the target may close it before the next use.
@@ -281,9 +292,10 @@ impl PayloadClient {
         let mut source = payload.open();
         let len = source.seek(io::SeekFrom::End(0))?;
         source.rewind()?;
-        let head = format!("*5\r\n$7\r\nRESTORE\r\n${}\r\n", key.len());
+        let (count, tail) = if replaces { (5, "\r\n$7\r\nREPLACE\r\n") } else { (4, "\r\n") };
+        let head = format!("*{count}\r\n$7\r\nRESTORE\r\n${}\r\n", key.len());
         let head = [head.as_bytes(), key, format!("\r\n$1\r\n0\r\n${len}\r\n").as_bytes()].concat();
-        let mut request = Read::chain(&head[..], source).chain(&b"\r\n$7\r\nREPLACE\r\n"[..]);
+        let mut request = Read::chain(&head[..], source).chain(tail.as_bytes());
         let (mut buffer, mut sent) = (vec![0; BUFFER_BYTES], Ok(()));
         while let (Ok(()), len @ 1..) = (&sent, request.read(&mut buffer)?) {
             sent = writer.write(&buffer[..len]).await;

@@ -1,33 +1,18 @@
 //! Finds out whether the source can move, without changing either side.
 
-use std::collections::BTreeMap;
-
-use serde_json::{Map, json};
+use serde_json::json;
 use tsubame_base::sys::unix_ms;
-use tsubame_client::{SLOT_COUNT, Slot};
 
-use super::dump::Form;
 use super::feed::Notifications;
 use super::losses::Losses;
-use super::source::{SourceSide, State, scan};
+use super::source::SourceSide;
+use super::survey::Survey;
 use super::{Args, compatibility, functions, indexes};
 use crate::ServerCommands;
-use crate::common::{CompressionEstimate, Deployment, Error, Report, Result, compresses};
+use crate::common::{Deployment, Error, Node, Report, Result};
 
 /// A larger difference between two clocks changes the TTLs too much.
 const CLOCK_SKEW_MAX_MS: i64 = 2000;
-
-/// The keys of the source.
-#[derive(Default)]
-struct Survey {
-    /// The number of keys and their memory in bytes, by type.
-    types: BTreeMap<&'static str, (u64, u64)>,
-    /// The memory in bytes, by slot.
-    slots: Vec<u64>,
-    compression: CompressionEstimate,
-    /// The number of keys that were read with ordinary commands.
-    exported_count: u64,
-}
 
 /// Fails with all reasons why the import must not start.
 pub(super) async fn run(
@@ -67,19 +52,41 @@ pub(super) async fn run(
                 .push(format!("the target has another version of the library {name}. {remedy}"));
         }
         problems.extend(indexes::check(report, (source, target), args.replace, losses).await?);
-        check_clocks(side, target, losses).await?;
-        let survey = match survey(report, side, losses).await {
-            Ok(survey) => survey,
+        if let Some(target) = target {
+            let nodes = source.primaries.iter().chain(&target.primaries);
+            let skew = check_clocks(nodes, !side.has_expiry_times).await?;
+            skew.map_or(Ok(()), |loss| losses.add(loss))?;
+        }
+        let progress = report.progress("Checking keys", source.key_count().await?);
+        let survey = match Survey::read(side, losses, |count| progress.inc(count)).await {
+            Ok((survey, ())) => survey,
             Err(error) => return source.check_unchanged().await.and(Err(error)),
         };
+        progress.finish();
         survey.report(report);
         if let Some(target) = target.filter(|_| !args.skip_memory_check) {
-            problems.extend(survey.check_memory(report, target).await?);
+            let shortages = survey.check_space(report, target).await?;
+            problems.extend(shortages.into_iter().map(|it| it + ", or use --skip-memory-check"));
         }
         problems.extend(losses.end_preflight());
     }
     report.set("problems", json!(problems));
+    fail_with(problems)
+}
+
+pub(super) fn fail_with(problems: impl IntoIterator<Item = String>) -> Result<()> {
+    let problems = Vec::from_iter(problems);
     if problems.is_empty() { Ok(()) } else { Err(Error::Other(problems.join(".\nAlso, "))) }
+}
+
+/// Returns a problem if the target could lose the keys that it receives.
+pub(super) async fn check_ready(target: &Deployment) -> Result<Option<String>> {
+    for node in &target.primaries {
+        if node.info("persistence").await?.number("loading") == 1 {
+            return Ok(Some(format!("{} is still loading its data", node.address)));
+        }
+    }
+    indexes::check_timers(&target.primaries[0]).await
 }
 
 /// Returns the reasons why this target cannot receive the keys.
@@ -98,7 +105,7 @@ async fn check_target(
         return Ok(vec![format!("the target {to} is not a Tsubame server")]);
     }
     let (keys, existing) = (source.key_count().await?, target.key_count().await?);
-    let mut problems = Vec::new();
+    let mut problems = Vec::from_iter(check_ready(target).await?);
     if keys == 0 && existing > 0 {
         problems.push(format!("the source is empty, but the target has {existing} key(s)"));
     } else if existing > 0 && !args.replace {
@@ -122,103 +129,20 @@ async fn check_target(
 }
 
 /// Expiry times are absolute, so a target whose clock is ahead would delete keys early.
-async fn check_clocks(
-    source: &SourceSide,
-    target: Option<&Deployment>,
-    losses: &Losses<'_>,
-) -> Result<()> {
-    let Some(target) = target else { return Ok(()) };
-    // The bounds of each clock's difference from the tool's, which turns TTLs into expiry times.
-    let mut offsets = Vec::from_iter((!source.has_expiry_times).then_some((0, 0)));
-    for node in source.deployment.primaries.iter().chain(&target.primaries) {
+pub(super) async fn check_clocks(
+    nodes: impl IntoIterator<Item = &Node>,
+    uses_own_clock: bool,
+) -> Result<Option<String>> {
+    // The bounds of each clock's difference from the tool's.
+    let mut offsets = Vec::from_iter(uses_own_clock.then_some((0, 0)));
+    for node in nodes {
         let before_ms = unix_ms() as i64;
         let time_ms = (node.info("server").await?.number("server_time_usec") / 1000) as i64;
         offsets.extend((time_ms > 0).then(|| (time_ms - unix_ms() as i64, time_ms - before_ms)));
     }
     let (latest, earliest) =
         (offsets.iter().map(|it| it.0).max(), offsets.iter().map(|it| it.1).min());
-    match latest.zip(earliest).map(|(latest, earliest)| latest - earliest) {
-        Some(skew_ms @ CLOCK_SKEW_MAX_MS..) => {
-            losses.add(format!("the clocks differ by {} s, which changes TTLs", skew_ms / 1000))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Reads all keys.
-async fn survey(report: &Report, side: &SourceSide, losses: &Losses<'_>) -> Result<Survey> {
-    let mut survey = Survey { slots: vec![0; SLOT_COUNT], ..Survey::default() };
-    let progress = report.progress("Checking keys", side.deployment.key_count().await?);
-    for number in side.deployment.databases().await? {
-        let source = side.database(number).await?;
-        scan(source.client(), None, async |batch| {
-            let mut parts = source.divide(batch).await;
-            while !parts.is_empty() {
-                let keys = source.read(&mut parts).await?;
-                losses.update(number, &keys)?;
-                progress.inc(keys.len() as u64);
-                for key in keys {
-                    let State::Present(dump) = key.state else { continue };
-                    let (count, bytes) = survey.types.entry(dump.type_name).or_default();
-                    (*count, *bytes) = (*count + 1, *bytes + dump.memory_bytes);
-                    survey.slots[usize::from(Slot::of(&key.name).get())] += dump.memory_bytes;
-                    dump.add_to(&key.name, &mut survey.compression);
-                    survey.exported_count += u64::from(matches!(dump.form, Form::Commands(_)));
-                }
-            }
-            Ok(())
-        })
-        .await?;
-    }
-    progress.finish();
-    Ok(survey)
-}
-
-impl Survey {
-    fn report(&self, report: &Report) {
-        let (mut types, total) = (Map::new(), self.slots.iter().sum::<u64>());
-        for (name, (keys, bytes)) in &self.types {
-            report.say(&format!("Type {name}: {keys} key(s), {:.1} MB", megabytes(*bytes)));
-            types.insert((*name).to_owned(), json!({ "keys": keys, "memory_bytes": bytes }));
-        }
-        if let count @ 1.. = self.exported_count {
-            report.say(&format!("{count} key(s) are read with ordinary commands instead of DUMP."));
-        }
-        report.say(&format!("The keys need about {:.1} MB of memory.", megabytes(total)));
-        let count = self.exported_count;
-        let data = json!({ "types": types, "memory_bytes": total, "keys_without_dump": count });
-        report.set("data", data);
-    }
-
-    /// Returns a problem for each primary whose keys would exceed its `maxmemory` even compressed.
-    async fn check_memory(&self, report: &Report, target: &Deployment) -> Result<Vec<String>> {
-        let mut problems = Vec::new();
-        for (node, slots) in target.primaries.iter().zip(&target.slots) {
-            let info = node.info("memory").await?;
-            let bytes = slots.iter().map(|slot| self.slots[usize::from(slot)]).sum::<u64>();
-            let (needed, limit) =
-                (info.number("used_memory_startup") + bytes, info.number("maxmemory"));
-            if (1..needed).contains(&limit)
-                && node.info("tiered").await?.number("tiered_enabled") == 0
-            {
-                let text = format!(
-                    "{} would need about {:.1} MB without compression, but its maxmemory is {:.1} MB",
-                    node.address,
-                    megabytes(needed),
-                    megabytes(limit)
-                );
-                let saved = self.compression.saved_bytes_max(|slot| slots.contains(slot));
-                if needed - saved <= limit && compresses(node).await {
-                    report.warn(format!("{text}. The import fails if the keys shrink too little"));
-                } else {
-                    problems.push(format!("{text}. Raise it, or use --skip-memory-check"));
-                }
-            }
-        }
-        Ok(problems)
-    }
-}
-
-fn megabytes(bytes: u64) -> f64 {
-    bytes as f64 / 1e6
+    let skew_ms = latest.zip(earliest).map_or(0, |(latest, earliest)| latest - earliest);
+    let text = format!("the clocks differ by {} s, which changes TTLs", skew_ms / 1000);
+    Ok((skew_ms >= CLOCK_SKEW_MAX_MS).then_some(text))
 }

@@ -27,6 +27,20 @@ const ATTEMPTS_MAX: usize = 3;
 /// The default of `proto-max-bulk-len`.
 const STRING_BYTES_MAX: u64 = 512 << 20;
 
+/// A running deployment, or RDB files.
+pub(super) trait KeySource {
+    /// What a pass finds besides the keys.
+    type Summary;
+    /// A target without tiered storage must hold the estimated memory, not only a lower bound.
+    const MUST_FIT_ESTIMATE: bool;
+
+    /// Calls `process` with each batch of keys and its database.
+    async fn read_keys(
+        &self,
+        process: impl AsyncFnMut(u32, Vec<SourceKey>) -> Result<()>,
+    ) -> Result<Self::Summary>;
+}
+
 /// The source, with the commands that it allows and the limits of the target.
 pub(super) struct SourceSide {
     pub(super) deployment: Deployment,
@@ -139,6 +153,29 @@ impl SourceSide {
 
     fn expiry_command(&self) -> &'static str {
         if self.has_expiry_times { "PEXPIRETIME" } else { "PTTL" }
+    }
+}
+
+impl KeySource for SourceSide {
+    type Summary = ();
+    const MUST_FIT_ESTIMATE: bool = true;
+
+    async fn read_keys(
+        &self,
+        mut process: impl AsyncFnMut(u32, Vec<SourceKey>) -> Result<()>,
+    ) -> Result<()> {
+        for number in self.deployment.databases().await? {
+            let source = self.database(number).await?;
+            scan(source.client(), None, async |batch| {
+                let mut parts = source.divide(batch).await;
+                while !parts.is_empty() {
+                    process(number, source.read(&mut parts).await?).await?;
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
     }
 }
 
@@ -300,6 +337,7 @@ impl Source<'_> {
                     type_name: export.type_name,
                     expires_at_ms: None,
                     memory_bytes: if size > 0 { size } else { export.data_bytes },
+                    bytes_min: export.data_bytes.min(size),
                     form: Form::Commands(Box::new(export)),
                 };
                 SourceKey::new(name, self.with_expiry(dump, expiry), loss)
@@ -338,7 +376,7 @@ impl Source<'_> {
 }
 
 impl SourceKey {
-    fn new(name: &Key, state: State, loss: Option<String>) -> Self {
+    pub(super) fn new(name: &Key, state: State, loss: Option<String>) -> Self {
         Self { name: name.clone(), state, loss, links: BTreeSet::new() }
     }
 }

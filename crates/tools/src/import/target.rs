@@ -12,11 +12,11 @@ use tsubame_storage::keyspace::value::Digest;
 use tsubame_storage::rdb::{self, Item};
 
 use super::Key;
-use super::dump::{Dump, Form, LIMITS, is_same_value, large_digest, small_digest};
+use super::dump::{Dump, Form, LIMITS, is_same_value};
 use super::export::{self, EXPIRY_MARGIN_MS, ExportError, FieldTtls};
 use super::payloads::{Payload, PayloadClient};
 use super::source::{Source, SourceKey, State, memory_usage};
-use crate::common::commands::run_observed_commands;
+use crate::common::commands::run_commands;
 use crate::common::{Deployment, Error, Result};
 
 /// Two expiry times count as equal within this difference if one comes from `PTTL`.
@@ -32,8 +32,18 @@ pub(super) struct Target {
     pub(super) client: Client,
     payloads: PayloadClient,
     ttl_tolerance_ms: u64,
+    existing_keys: ExistingKeys,
+    /// Valkey lacks `DUMP-DIGEST`.
+    has_digests: bool,
     /// The most times that the target can have run each write command, by its lowercase name.
     sent: RefCell<BTreeMap<String, u64>>,
+}
+
+/// What a write does if the target already has its key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExistingKeys {
+    Replace,
+    Refuse,
 }
 
 /// The purpose of a comparison, which decides the doubtful cases.
@@ -46,13 +56,36 @@ enum Purpose {
 }
 
 impl Target {
-    pub(super) async fn connect(side: &Deployment, number: u32, is_exact: bool) -> Result<Self> {
+    pub(super) async fn connect(
+        side: &Deployment,
+        number: u32,
+        is_exact: bool,
+        existing_keys: ExistingKeys,
+    ) -> Result<Self> {
         Ok(Self {
             client: side.connector.connect_to_keys(&side.address, number).await?,
             payloads: PayloadClient::new(side, number),
             ttl_tolerance_ms: if is_exact { 0 } else { TTL_TOLERANCE_MS },
+            existing_keys,
+            has_digests: !side.primaries[0]
+                .info("server")
+                .await?
+                .text("tsubame_version")
+                .is_empty(),
             sent: RefCell::default(),
         })
+    }
+
+    /// Fails if the target would refuse a payload, or the commands that read it back.
+    pub(super) async fn probe(&self, name: &[u8], payload: &[u8]) -> Result<(), Cause> {
+        let request = |command| self.client.cmd(command).arg(name);
+        // A key that has already expired is not created.
+        request("RESTORE").arg(1).arg(payload).arg("ABSTTL").await?;
+        let reads = ["EXISTS", "TYPE", "DUMP", "PEXPIRETIME"].map(request).into_iter();
+        for read in reads.chain(self.has_digests.then(|| request("DUMP-DIGEST").arg(0))) {
+            read.await?;
+        }
+        Ok(())
     }
 
     /// Returns the most times that the target can have run a write command for this tool.
@@ -80,20 +113,18 @@ impl Target {
 
     async fn run(&self, commands: &mut [u8]) -> Result<(), tsubame_client::Error> {
         let client = &self.client;
-        self.counted(async |report| {
-            run_observed_commands(client, commands, |it| report(it, 1)).await
-        })
-        .await
+        self.counted(async |report| run_commands(client, commands, |it| report(it, 1)).await).await
     }
 
     /// Gives the keys their state on the source, which may be absence, and reads them back. With
-    /// `compares_first`, a key that already has its state is not written.
+    /// `compares_first`, a key that already has its state is not written. `source` is `None` if the
+    /// keys cannot change there. Returns a problem for each key that then differs.
     pub(super) async fn update(
         &self,
-        source: &Source<'_>,
+        source: Option<&Source<'_>>,
         keys: &[SourceKey],
         compares_first: bool,
-    ) -> Result<()> {
+    ) -> Result<Vec<String>> {
         let (mut present, mut absent) = (Vec::new(), Vec::new());
         for key in keys {
             match &key.state {
@@ -121,17 +152,19 @@ impl Target {
             present.extend(others.into_iter().map(|(key, _)| key));
         }
         self.write(source, &absent, &present).await?;
+        let mut problems = Vec::new();
         for (name, dump) in self.find_different(&present, Purpose::AfterWrite).await? {
             // A collection that changes during its export can return an element twice.
             if let Form::Commands(export) = &dump.form
+                && let Some(source) = source
                 && source.has_changed(name, export).await?
             {
                 continue;
             }
             let name = name.escape_ascii();
-            return Err(Error::Other(format!("the key \"{name}\" differs after it was copied")));
+            problems.push(format!("the key \"{name}\" differs after it was copied"));
         }
-        Ok(())
+        Ok(problems)
     }
 
     async fn find_different<'a>(
@@ -157,8 +190,10 @@ impl Target {
             _ = batch.push(match dump.form {
                 Form::Small(_) => client.cmd("DUMP").arg(&name[..]),
                 // A payload would need as much memory on the target again.
-                Form::Large(_) => client.cmd("DUMP-DIGEST").arg(&name[..]).arg(cutoff_ms),
-                Form::Opaque(_) | Form::Commands(_) => client.cmd("TYPE").arg(&name[..]),
+                _ if self.compares_digest(dump) => {
+                    client.cmd("DUMP-DIGEST").arg(&name[..]).arg(cutoff_ms)
+                }
+                _ => client.cmd("TYPE").arg(&name[..]),
             });
             _ = batch.push(client.cmd("PEXPIRETIME").arg(&name[..]));
         }
@@ -173,12 +208,12 @@ impl Target {
                     self.is_same_expiry(dump.expires_at_ms, expiry.try_into().ok())
                         && match &dump.form {
                             Form::Small(payload) => is_same_value(&payload.bytes, reply, soon_ms),
-                            Form::Large(payload) => {
-                                large_digest(payload, cutoff_ms).is_some_and(|it| {
+                            _ if self.compares_digest(dump) => {
+                                dump.digest(cutoff_ms).is_some_and(|it| {
                                     it.0 == reply[..] || margin_ms > 0 && it == Digest::default()
                                 })
                             }
-                            Form::Opaque(_) => {
+                            Form::Large(_) | Form::Opaque(_) | Form::Stored(_) => {
                                 purpose == Purpose::AfterWrite && reply == dump.type_name
                             }
                             Form::Commands(export) => {
@@ -198,25 +233,35 @@ impl Target {
         Ok(different)
     }
 
+    fn compares_digest(&self, dump: &Dump) -> bool {
+        match &dump.form {
+            Form::Stored(value) => self.has_digests && !value.is_module,
+            form => matches!(form, Form::Large(_)),
+        }
+    }
+
     fn is_same_expiry(&self, a: Option<u64>, b: Option<u64>) -> bool {
         a.zip(b).map_or(a == b, |(a, b)| a.abs_diff(b) <= self.ttl_tolerance_ms)
     }
 
-    /// Restores the small values of `present`, and deletes all other keys of both lists.
+    /// Restores the small values of `present`, and deletes all other keys of both lists. With
+    /// [`ExistingKeys::Refuse`], a key of `present` that exists is an error instead.
     pub(super) async fn write_batch(&self, absent: &[&Key], present: &[Present<'_>]) -> Result<()> {
         let (client, mut batch) = (&self.client, self.client.batch());
         let unlink = |name: &Key| client.cmd("UNLINK").arg(&name[..]).idempotent();
+        let replaces = self.existing_keys == ExistingKeys::Replace;
         absent.iter().for_each(|name| _ = batch.push(unlink(name)));
         for (name, dump) in present {
             _ = batch.push(match &dump.form {
                 // For RESTORE, an expiry time of 0 means none.
-                Form::Small(payload) => (client.cmd("RESTORE").arg(&name[..]))
-                    .arg(dump.expires_at_ms.unwrap_or(0))
-                    .arg(&payload.bytes[..])
-                    .arg("REPLACE")
-                    .arg("ABSTTL")
-                    .idempotent(),
-                _ => unlink(name),
+                Form::Small(payload) => {
+                    let request = client.cmd("RESTORE").arg(&name[..]);
+                    let request = request.arg(dump.expires_at_ms.unwrap_or(0));
+                    let request = request.arg(&payload.bytes[..]).arg("ABSTTL");
+                    if replaces { request.arg("REPLACE").idempotent() } else { request }
+                }
+                _ if replaces => unlink(name),
+                _ => client.cmd("EXISTS").arg(&name[..]),
             });
         }
         let names = absent.iter().copied().chain(present.iter().map(|(name, _)| *name));
@@ -227,14 +272,17 @@ impl Target {
             batch.run().await
         });
         for (name, result) in names.zip(replies.await.into_results()) {
-            result.map_err(|error| write_error(name, &error))?;
+            let reply = result.map_err(|error| write_error(name, &error))?;
+            if !replaces && matches!(reply, Value::Int(1)) {
+                return Err(write_error(name, &"a client has created it"));
+            }
         }
         Ok(())
     }
 
     async fn write(
         &self,
-        source: &Source<'_>,
+        source: Option<&Source<'_>>,
         absent: &[&Key],
         present: &[Present<'_>],
     ) -> Result<()> {
@@ -245,11 +293,12 @@ impl Target {
             // The pages of a value that was changing may not fit together. It is copied again.
             if let Form::Commands(export) = &dump.form
                 && error.downcast_ref().and_then(tsubame_client::Error::code) == Some("ERR")
+                && let Some(source) = source
                 && source.has_changed(name, export).await?
             {
                 return Ok(());
             }
-            Err(write_error(name, &*error))
+            Err(write_error(name, &error))
         };
         // Exported values are many and small. Each of the others takes several buffers.
         let (exported, large): (Vec<_>, Vec<_>) =
@@ -266,10 +315,17 @@ impl Target {
         match &dump.form {
             Form::Opaque(payload) if payload.is_string() => {
                 self.record("restore", 1);
-                self.payloads.restore(name, payload).await?;
+                let replaces = self.existing_keys == ExistingKeys::Replace;
+                self.payloads.restore(name, payload, replaces).await?;
             }
             Form::Small(payload) | Form::Large(payload) | Form::Opaque(payload) => {
                 self.write_pieces(name, payload).await?;
+            }
+            Form::Stored(value) => {
+                for commands in value.commands()? {
+                    self.run(&mut commands?).await?;
+                }
+                return Ok(());
             }
             Form::Commands(export) => {
                 for commands in export.commands.chunks()? {
@@ -309,18 +365,29 @@ impl Target {
     }
 }
 
+pub(super) async fn count_evictions(target: &Deployment) -> Result<u64> {
+    target.sum("stats", |info| info.number("evicted_keys")).await
+}
+
+/// Fails if the target may have lost keys since it had this number of `evictions`.
+pub(super) async fn check_no_loss(target: &Deployment, evictions: u64) -> Result<()> {
+    target.check_unchanged().await?;
+    if count_evictions(target).await? != evictions {
+        return Err(Error::Other("the target has evicted keys; raise its maxmemory".to_owned()));
+    }
+    Ok(())
+}
+
 /// Returns `true` if the key or its last field expires by `time_ms`.
 fn expires_by(dump: &Dump, time_ms: u64) -> bool {
     dump.expires_at_ms.is_some_and(|at_ms| at_ms <= time_ms)
         || match &dump.form {
-            Form::Small(it) => small_digest(&it.bytes, time_ms) == Some(Digest::default()),
-            Form::Large(payload) => large_digest(payload, time_ms) == Some(Digest::default()),
-            Form::Opaque(_) => false,
             Form::Commands(export) => export.digest.lasting == 0,
+            _ => dump.digest(time_ms) == Some(Digest::default()),
         }
 }
 
-fn write_error(name: &[u8], error: &dyn std::error::Error) -> Error {
+pub(super) fn write_error(name: &[u8], error: &dyn std::fmt::Display) -> Error {
     let hint = if error.to_string().contains("OOM") { " Raise the target's maxmemory" } else { "" };
     Error::Other(format!("cannot write the key \"{}\": {error}{hint}", name.escape_ascii()))
 }

@@ -12,9 +12,10 @@ use tokio::sync::mpsc;
 use super::activity::{Activity, writes_between};
 use super::feed::{Feed, SETTING};
 use super::losses::Losses;
+use super::preflight::fail_with;
 use super::rules::LinkedSeries;
 use super::source::{BATCH_KEYS, Source, SourceKey, SourceSide, State, scan};
-use super::target::Target;
+use super::target::{ExistingKeys, Target, check_no_loss, count_evictions};
 use super::{Args, Key, functions, indexes};
 use crate::ServerCommands;
 use crate::common::{Deployment, Error, Info, Interrupt, POLL_INTERVAL, Result, Session};
@@ -91,7 +92,7 @@ impl<'a> Transfer<'a> {
 
     pub(super) async fn run(mut self, interrupt: &Interrupt) -> Result<()> {
         let report = &self.session.report;
-        self.evictions = interrupt.or(self.count_evictions()).await?;
+        self.evictions = interrupt.or(count_evictions(self.target)).await?;
         self.target_calls = interrupt.or(self.target.calls()).await?;
         let result = match self.args.follow {
             true => self.follow(interrupt).await,
@@ -275,7 +276,8 @@ impl<'a> Transfer<'a> {
         let read = async move { read(&sender).await };
         let write = async move {
             while let Some(Job { source, keys, compares_first }) = receiver.recv().await {
-                self.database(source.number).await?.update(&source, &keys, compares_first).await?;
+                let target = self.database(source.number).await?;
+                fail_with(target.update(Some(&source), &keys, compares_first).await?.pop())?;
             }
             Ok(())
         };
@@ -386,7 +388,8 @@ impl<'a> Transfer<'a> {
         if let Some(target) = self.targets.borrow().get(&number) {
             return Ok(target.clone());
         }
-        let target = Target::connect(self.target, number, self.source.has_expiry_times).await?;
+        let is_exact = self.source.has_expiry_times;
+        let target = Target::connect(self.target, number, is_exact, ExistingKeys::Replace).await?;
         Ok(self.targets.borrow_mut().entry(number).or_insert(target.into()).clone())
     }
 
@@ -394,18 +397,10 @@ impl<'a> Transfer<'a> {
         Activity::read(&self.source.deployment, &self.feed, self.session.timeout).await
     }
 
-    async fn count_evictions(&self) -> Result<u64> {
-        self.target.sum("stats", |info| info.number("evicted_keys")).await
-    }
-
     /// Fails if either side may have lost keys, or if the import would destroy another client's data.
     async fn check_sides(&self) -> Result<()> {
         self.source.deployment.check_unchanged().await?;
-        self.target.check_unchanged().await?;
-        if self.count_evictions().await? != self.evictions {
-            let text = "the target has evicted keys; raise its maxmemory";
-            return Err(Error::Other(text.to_owned()));
-        }
+        check_no_loss(self.target, self.evictions).await?;
         if self.args.replace { Ok(()) } else { self.check_no_other_writer().await }
     }
 

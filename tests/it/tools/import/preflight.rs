@@ -104,6 +104,17 @@ fn check_estimates_the_memory_and_changes_nothing() {
 }
 
 #[test]
+fn keys_must_fit_on_the_device_of_a_tiered_target() {
+    let options = "--maxmemory 6mb --tiered-storage-path tier --tiered-storage-size 64mb";
+    let (source, target) = (Server::start(&[]), Server::start(&Vec::from_iter(options.split(' '))));
+    eval(&source, "for n = 1, 2 do redis.call('SETRANGE', n, 5000000, 'x') end");
+    succeed(&target, &source, "--check");
+    eval(&source, "for n = 3, 16 do redis.call('SETRANGE', n, 5000000, 'x') end");
+    fail(&target, &source, "", "Raise its tiered-storage-size");
+    assert_eq!(call_node(&target, "DBSIZE"), ":0");
+}
+
+#[test]
 #[ignore = "needs redis-server-8.8"]
 fn check_accepts_redis_8_8() {
     let source = Server::start_binary(&redis(), &[]);
