@@ -107,6 +107,28 @@ fn nodes_share_the_password_and_get_separate_admin_ports() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn secrets_are_not_in_the_process_list() {
+    let options = "--nodes 1 --set-proc-title no --cluster-bus-secret hidden-secret-of-the-bus \
+        --user app on >hidden";
+    for (password, option) in [("hidden \"a\"", None), ("hidden-b", Some("--requirepass=hidden-b"))]
+    {
+        let port = free_port();
+        let mut command = command(port, &Vec::from_iter(options.split(' ').chain(option)));
+        let mut cluster = command.env("REDISCLI_AUTH", "hidden \"a\"").spawn().expect("it starts");
+        cluster.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the cluster is up");
+        let client = &mut Client::connect(port).expect("the node listens");
+        let reply = client.call(&["AUTH", password]).to_string();
+        let lines = [cluster.id().to_string(), info(client, "server", "process_id")]
+            .map(|pid| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).expect("it runs"));
+        cluster.kill().and_then(|()| cluster.wait()).expect("the process should exit");
+        assert_eq!(reply, "+OK");
+        assert!(lines[0].contains("local-cluster"), "{lines:?}");
+        assert!(!lines.concat().contains("hidden"), "{lines:?}");
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn status_line_counts_a_replicated_key_once() {
     let port = free_ports(2);

@@ -11,14 +11,16 @@ mod kill_one;
 
 use std::ffi::OsString;
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::net::TcpListener;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use tsubame_base::sys::PARENT_PID_ENV;
-use tsubame_base::sys::{error_text, huge_pages};
+use tsubame_base::sys::{error_text, huge_pages, os};
+use tsubame_config::Invocation;
 
 use super::cluster;
 use super::common::{
@@ -34,6 +36,8 @@ following ports. The address of the first node's dashboard is printed.
 
 With --sentinel, it starts the replication group mymaster instead: one primary and two replicas on
 ports 7000 to 7002, which answer Sentinel clients on 26379 to 26381.
+
+If the environment variable REDISCLI_AUTH is set, the nodes require that password.
 
 --tls needs --tls-cert-file, --tls-key-file and --tls-ca-cert-file.
 --cluster-bus-secret authenticates the cluster bus without TLS.";
@@ -88,7 +92,7 @@ pub(super) struct Args {
     /// Uses TLS on the client ports, on the cluster bus and for replication.
     #[arg(long)]
     tls: bool,
-    /// The password of all nodes. The replicas also authenticate with it.
+    /// The password of all nodes. Prefer REDISCLI_AUTH, because other users can see arguments.
     #[arg(long, value_name = "PASSWORD", allow_hyphen_values = true)]
     requirepass: Option<String>,
     /// Server options for every node, such as `--threads 2`, in any position.
@@ -275,6 +279,7 @@ impl Drop for Node {
 
 /// Runs a local cluster until it is interrupted.
 pub(super) fn run(args: Args) -> io::Result<()> {
+    hide_arguments();
     let options = &Options::new(args).map_err(io::Error::other)?;
     let interrupt = Interrupt::register()?;
     let (dir, is_temporary) = match &options.args.dir {
@@ -289,6 +294,14 @@ pub(super) fn run(args: Args) -> io::Result<()> {
         let _ = fs::remove_dir_all(&dir);
     }
     result
+}
+
+/// Removes the options from what `ps` shows, if the system allows it. Any of them may be a secret.
+fn hide_arguments() {
+    let args = Vec::from_iter(std::env::args_os().map(OsString::into_vec));
+    let mut title = args[..args.len().min(2)].join(&0);
+    title.resize(args.iter().map(|arg| arg.len() + 1).sum(), 0);
+    _ = os::overwrite_arguments(&title);
 }
 
 async fn serve(options: &Options, dir: &Path, interrupt: &Interrupt) -> io::Result<()> {
@@ -345,53 +358,58 @@ fn start_node(
     let path = dir.join("tsubame.log");
     let log = fs::File::options().create(true).append(true).open(&path)?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.current_dir(dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    if options.connector.tls.is_some() {
-        command.args(["--port", "0", "--tls-port", &port.to_string()]);
-        command.args(["--tls-cluster", "yes", "--tls-replication", "yes"]);
-    } else {
-        command.args(["--port", &port.to_string()]);
-    }
-    command.args(["--bind", "127.0.0.1"]);
-    command.args(["--cluster-node-timeout", "2000"]);
-    if options.args.sentinel {
-        let sentinel_port = options.args.sentinel_port + (port - options.args.port);
-        command.args([
-            "--group-name",
-            GROUP_NAME,
-            "--group-members",
-            &options.addresses().join(","),
-        ]);
-        command.args(["--sentinel-port", &sentinel_port.to_string()]);
-        command.args(["--cluster-bus-secret", &options.bus_secret]);
-    } else {
-        command.args(["--cluster-enabled", "yes"]);
-    }
-    command.args(["--save", "", "--appendonly", "no"]);
-    if options.args.strong {
-        command.args(["--cluster-consistency", "strong"]);
-    }
-    if let Some(port) = admin_port {
-        command.args(["--admin-port", &port.to_string()]);
-    }
-    if options.args.tls_port != 0 {
-        command.args([
-            "--tls-port",
-            &(options.args.tls_port + (port - options.args.port)).to_string(),
-        ]);
-    }
-    if let Some(password) = &options.args.requirepass {
-        command.args(["--requirepass", password, "--primaryauth", password]);
-    }
-    for (name, value) in &options.tls_directives {
-        command.arg(format!("--{name}")).arg(value);
-    }
-    command.args(&options.args.directives);
+    command.current_dir(dir).arg("-").stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
     // The parent-death signal is tied to the spawning thread. This is the main thread, which lives
     // as long as the process.
     command.env(PARENT_PID_ENV, std::process::id().to_string());
-    let connector = options.connector.clone();
-    Ok(Node { process: command.spawn()?, port, admin_port, connector, log: path })
+    let (connector, config) = (options.connector.clone(), node_config(options, port, admin_port)?);
+    let mut node = Node { process: command.spawn()?, port, admin_port, connector, log: path };
+    // Arguments would show the secrets to other users.
+    node.process.stdin.take().expect("it is a pipe").write_all(&config)?;
+    Ok(node)
+}
+
+/// Returns the directives of a node, in the format of a configuration file.
+fn node_config(options: &Options, port: u16, admin_port: Option<u16>) -> io::Result<Vec<u8>> {
+    let mut args = Vec::new();
+    let mut add = |words: &[&str]| args.extend(words.iter().map(|word| word.as_bytes().to_vec()));
+    if options.connector.tls.is_some() {
+        add(&["--port", "0", "--tls-port", &port.to_string()]);
+        add(&["--tls-cluster", "yes", "--tls-replication", "yes"]);
+    } else {
+        add(&["--port", &port.to_string()]);
+    }
+    add(&["--bind", "127.0.0.1"]);
+    add(&["--cluster-node-timeout", "2000"]);
+    if options.args.sentinel {
+        let sentinel_port = options.args.sentinel_port + (port - options.args.port);
+        add(&["--group-name", GROUP_NAME, "--group-members", &options.addresses().join(",")]);
+        add(&["--sentinel-port", &sentinel_port.to_string()]);
+        add(&["--cluster-bus-secret", &options.bus_secret]);
+    } else {
+        add(&["--cluster-enabled", "yes"]);
+    }
+    add(&["--save", "", "--appendonly", "no"]);
+    if options.args.strong {
+        add(&["--cluster-consistency", "strong"]);
+    }
+    if let Some(port) = admin_port {
+        add(&["--admin-port", &port.to_string()]);
+    }
+    if options.args.tls_port != 0 {
+        add(&["--tls-port", &(options.args.tls_port + (port - options.args.port)).to_string()]);
+    }
+    if let Some(password) = &options.connector.password {
+        add(&[&format!("--requirepass={password}"), &format!("--primaryauth={password}")]);
+    }
+    for (name, value) in &options.tls_directives {
+        add(&[&format!("--{name}={value}")]);
+    }
+    options.args.directives.iter().for_each(|word| add(&[word]));
+    match Invocation::parse(&args) {
+        Invocation::Serve(source) => Ok(source.options),
+        _ => Err(io::Error::other("the server options must be directives")),
+    }
 }
 
 fn announce(options: &Options, nodes: &[Node], dir: &Path) {
