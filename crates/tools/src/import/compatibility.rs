@@ -1,6 +1,6 @@
-//! Reports what the application uses on the source besides its data: modules, commands, settings.
+//! Reports what the source uses besides its data: modules, commands, settings and ACL users.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use bytes::Bytes;
 use serde_json::{Map, json};
@@ -95,6 +95,46 @@ pub(super) async fn report_settings(
     let settings = json!({ "complete": is_complete, "different": different, "unknown": unknown });
     report.set("settings", settings);
     Ok(())
+}
+
+/// Reports the ACL users of the source. They are not copied, so it warns about those that a primary
+/// of the target lacks.
+pub(super) async fn report_users(
+    report: &Report,
+    source: &Deployment,
+    target: Option<&Deployment>,
+) -> Result<()> {
+    let (mut names, mut is_complete) = (BTreeSet::new(), true);
+    for node in &source.primaries {
+        let users = read_users(node).await?;
+        is_complete &= users.is_some();
+        names.extend(users.into_iter().flatten());
+    }
+    let mut lists = Vec::new();
+    for node in target.iter().flat_map(|target| &target.primaries) {
+        lists.push(read_users(node).await?.unwrap_or_default());
+    }
+    let names = Vec::from_iter(names);
+    let mut missing = names.clone();
+    missing.retain(|name| {
+        name != "default" && (target.is_none() || lists.iter().any(|it| !it.contains(name)))
+    });
+    report.say(&match is_complete {
+        true => format!("ACL users: {}", names.join(", ")),
+        false => "The source denies ACL USERS. Create its users on the target.".to_owned(),
+    });
+    if !missing.is_empty() {
+        let missing = missing.join(", ");
+        report.warn(format!("ACL users are not copied. Create these on the target: {missing}"));
+    }
+    report.set("users", json!({ "complete": is_complete, "names": names, "missing": missing }));
+    Ok(())
+}
+
+/// Returns `None` if the server refuses the command.
+async fn read_users(node: &Node) -> Result<Option<Vec<String>>> {
+    let names = unless_refused(node.call::<Vec<Bytes>>("ACL USERS", &[]).await)?;
+    Ok(names.map(|all| all.iter().map(|it| String::from_utf8_lossy(it).into_owned()).collect()))
 }
 
 /// Returns the settings, and `false` if they are only those that `INFO` shows.

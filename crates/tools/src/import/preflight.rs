@@ -40,6 +40,7 @@ pub(super) async fn run(
         report.set("missing_commands", json!(missing));
         let target_node = target.map(|target| &target.primaries[0]);
         compatibility::report_settings(report, &source.primaries[0], target_node).await?;
+        compatibility::report_users(report, source, target).await?;
         let notifications = Notifications::read(&source.primaries).await?;
         report.say(notifications.describe());
         report.set("notifications", notifications.name().into());

@@ -104,6 +104,19 @@ fn check_estimates_the_memory_and_changes_nothing() {
 }
 
 #[test]
+fn check_reports_the_acl_users_of_the_source() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    write(&source, &["ACL SETUSER app on >password", "ACL SETUSER jobs"]);
+    write(&target, &["ACL SETUSER jobs"]);
+    let report = succeeded(finish(spawn_line(&format!("--check --from {}", address(&source)))));
+    assert_eq!(report["users"]["names"], json!(["app", "default", "jobs"]));
+    assert!(report["warnings"].to_string().contains("app, jobs"), "{report:#}");
+    assert_eq!(succeed(&target, &source, "--check")["users"]["missing"], json!(["app"]));
+    restrict(&source, "");
+    assert_eq!(succeed(&target, &source, &format!("--check {USER}"))["users"]["complete"], false);
+}
+
+#[test]
 fn keys_must_fit_on_the_device_of_a_tiered_target() {
     let options = "--maxmemory 6mb --tiered-storage-path tier --tiered-storage-size 64mb";
     let (source, target) = (Server::start(&[]), Server::start(&Vec::from_iter(options.split(' '))));
