@@ -4,8 +4,9 @@
 
 use std::env;
 
-/// With hidden symbols, the compiler can inline one function of Lua's API into another.
-const FLAGS: &str = r#"-Isrc/lua -DLUA_USER_H="numbers.h" -fvisibility=hidden"#;
+/// With hidden symbols, the compiler can inline one function of Lua's API into another. A fused
+/// multiply-add would give `%` other results on ARM64.
+const FLAGS: &str = r#"-Isrc/lua -DLUA_USER_H="numbers.h" -fvisibility=hidden -ffp-contract=off"#;
 
 #[expect(unsafe_code, reason = "`lua-src` takes compiler flags only from the environment")]
 fn main() {

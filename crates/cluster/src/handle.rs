@@ -140,7 +140,7 @@ impl ClusterHandle {
     /// bus thread itself is stalled.
     #[inline]
     pub fn is_writable(&self, tick: u64) -> bool {
-        tick < self.writable_until.load(Ordering::Relaxed)
+        tick < self.writable_until.load(Ordering::Acquire)
     }
 
     /// Returns `true` if publishers must wait. The bus wakes them when the backpressure ends.
@@ -205,7 +205,7 @@ impl ClusterHandle {
             let nanos_per_tick = self.ticks.delta_as_nanos(0, 1 << 32) as f64 / (1u64 << 32) as f64;
             self.ticks.raw() + (nanos as f64 / nanos_per_tick) as u64
         });
-        self.writable_until.store(until, Ordering::Relaxed);
+        self.writable_until.store(until, Ordering::Release);
     }
 
     /// Calls `f` with the state machine, without changing it.

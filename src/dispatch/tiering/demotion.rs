@@ -70,20 +70,22 @@ impl Executor {
     pub(super) fn demote_if_needed(&mut self, tiering: &Tiering, max: u64) -> DemotionOutlook {
         self.publish_memory();
         let limit = demotion_limit_bytes(max);
+        // Read first: a write that ends between the two reads must not look like growth.
+        let mut pending_bytes = tiering.pending_bytes.get();
         let (mut used_bytes, mut has_more) = (self.server.memory_above(0), false);
         if used_bytes <= demotion_target_bytes(max) {
             if tiering.pressure() != Pressure::None {
                 tiering.set_pressure(Pressure::None);
             }
         } else if !tiering.is_exhausted(used_bytes)
-            && (used_bytes > limit
-                || used_bytes > demotion_target_bytes(max) + tiering.pending_bytes.get())
+            && (used_bytes > limit || used_bytes > demotion_target_bytes(max) + pending_bytes)
         {
             // Going further than the target keeps the writes large.
             let goal_bytes = demotion_target_bytes(max) - (WriteBatch::BYTES as u64).min(max / 64);
             let budget_us = if used_bytes > limit { URGENT_BUDGET_US } else { TASK_SLICE_US };
             let request = ScanRequest { max, used_bytes, goal_bytes, budget_us };
             has_more = self.scan_for_demotion(tiering, request);
+            pending_bytes = tiering.pending_bytes.get();
             used_bytes = self.server.memory_above(0);
         }
         let is_exhausted = tiering.is_exhausted(used_bytes);
@@ -94,7 +96,7 @@ impl Executor {
             }
             _ => Promotion::Always,
         };
-        let is_covered = used_bytes <= max + tiering.pending_bytes.get();
+        let is_covered = used_bytes <= max + pending_bytes.max(tiering.pending_bytes.get());
         if is_exhausted && !is_covered {
             DemotionOutlook::Exhausted
         } else {

@@ -268,6 +268,7 @@ impl EventLoop {
         if fence.guard.strong_count() > 0 {
             return false;
         }
+        std::sync::atomic::fence(Ordering::Acquire);
         if fence.handovers.take().is_some_and(|it| it != handovers.load(Ordering::SeqCst)) {
             fence.guard = self.post_fence(true);
             return false;

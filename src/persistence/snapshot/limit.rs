@@ -6,7 +6,10 @@
 //! copied wait. See `docs/internals/buffers.md`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicBool, AtomicI64, AtomicU64,
+    Ordering::{Acquire, Relaxed, Release},
+};
 use std::time::Duration;
 
 use tsubame_base::sys::monotonic_ms;
@@ -79,10 +82,10 @@ impl SharedState {
         if is_queue_full != all_values.load(Relaxed) {
             all_values.store(is_queue_full, Relaxed);
         }
-        if must_wait != is_reached.load(Relaxed) {
+        if must_wait != is_reached.load(Acquire) {
             self.limit.record_progress();
             replay_deadline_ms.fetch_min(monotonic_ms() + REPLAY_WAIT_MS_MAX, Relaxed);
-            is_reached.store(must_wait, Relaxed);
+            is_reached.store(must_wait, Release);
         } else if must_wait
             && monotonic_ms() > progress_ms.load(Relaxed) + STALL_TIMEOUT.as_millis() as u64
             && !has_stalled.swap(true, Relaxed)

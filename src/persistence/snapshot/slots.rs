@@ -249,7 +249,7 @@ struct Queue {
 
 impl Queue {
     fn is_cancelled(&self) -> bool {
-        self.sender.is_closed() || self.has_overflowed.load(Ordering::Relaxed)
+        self.sender.is_closed() || self.has_overflowed.load(Ordering::Acquire)
     }
 
     fn is_full(&self) -> bool {
@@ -417,6 +417,7 @@ impl Walker {
         // A table that was flushed finishes its walk on the lazy-free thread, where it may start
         // further large values. Hence this is read before the list of large values.
         let is_walking = Arc::strong_count(&self.copier) > 1;
+        std::sync::atomic::fence(Ordering::Acquire);
         if self.copier.step_large_value(executor)? {
             return Ok(false);
         }

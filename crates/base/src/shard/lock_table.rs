@@ -45,6 +45,21 @@ pub enum OwnerKind {
     Migration,
 }
 
+impl OwnerKind {
+    const COUNT_BITS: u32 = 21;
+
+    /// Returns what one owner adds to `LockTable::owner_counts`.
+    #[inline]
+    fn unit(self) -> u64 {
+        1 << (self as u32 * Self::COUNT_BITS)
+    }
+
+    #[inline]
+    fn mask(self) -> u64 {
+        (self.unit() << Self::COUNT_BITS) - self.unit()
+    }
+}
+
 /// What a keyspace-wide operation needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyspaceAccess {
@@ -88,8 +103,9 @@ pub enum LockTarget {
 pub struct LockTable {
     queues: Mutex<Queues>,
     last_id: AtomicU64,
-    /// The number of owners of each kind. Like `waiter_count`, it changes only under the mutex.
-    owner_counts: [AtomicUsize; 3],
+    /// The number of owners of each kind. They share one word, so that a reader cannot miss an owner
+    /// that changes its kind. Like `waiter_count`, it changes only under the mutex.
+    owner_counts: AtomicU64,
     waiter_count: AtomicUsize,
 }
 
@@ -134,8 +150,8 @@ impl LockTable {
     /// a `false` result is reliable for the shards that the caller holds.
     #[inline]
     pub fn conflicts_with(&self, access: KeyspaceAccess) -> bool {
-        let count = |kind: &OwnerKind| self.owner_counts[*kind as usize].load(Ordering::Relaxed);
-        access.conflicting_owners().iter().any(|kind| count(kind) > 0)
+        let counts = self.owner_counts.load(Ordering::Acquire);
+        access.conflicting_owners().iter().any(|kind| counts & kind.mask() != 0)
     }
 
     #[inline]
@@ -204,13 +220,8 @@ impl LockTable {
     }
 
     fn count_owner(&self, before: Option<OwnerKind>, after: Option<OwnerKind>) {
-        // Add first, so that a concurrent reader never misses an owner that changes its kind.
-        if let Some(kind) = after {
-            self.owner_counts[kind as usize].fetch_add(1, Ordering::Relaxed);
-        }
-        if let Some(kind) = before {
-            self.owner_counts[kind as usize].fetch_sub(1, Ordering::Relaxed);
-        }
+        let [before, after] = [before, after].map(|kind| kind.map_or(0, OwnerKind::unit));
+        self.owner_counts.fetch_add(after.wrapping_sub(before), Ordering::Release);
     }
 }
 
@@ -560,6 +571,19 @@ mod model {
             threads.into_iter().for_each(|thread| thread.join().expect("no panic"));
             // SAFETY: the other threads have ended.
             assert_eq!(value.0.with(|value| unsafe { *value }), 2);
+        });
+    }
+
+    /// Regression test: with one counter for each kind, a command could run on a locked key.
+    #[test]
+    fn owner_stays_visible_while_it_starts_to_write() {
+        loom::model(|| {
+            let table = Arc::new(LockTable::default());
+            let mut owner = table.request();
+            owner.acquire(&[1], OwnerKind::Reader);
+            let command = loom::thread::spawn(move || assert!(table.has_owners()));
+            owner.acquire(&[], OwnerKind::Writer);
+            command.join().expect("the owner is visible");
         });
     }
 }

@@ -96,7 +96,11 @@ pub extern "C" fn suspend() {
 /// Enables huge pages again if [`suspend`] disabled them. The kernel converts existing memory in
 /// the background.
 pub fn resume() {
-    if IS_SUSPENDED.load(Ordering::Relaxed) && IS_SUSPENDED.swap(false, Ordering::Relaxed) {
+    // With base pages of 16 or 64 KiB, a huge page has 32 or 512 MiB, which each arena could waste.
+    if rustix::param::page_size() == 4096
+        && IS_SUSPENDED.load(Ordering::Relaxed)
+        && IS_SUSPENDED.swap(false, Ordering::Relaxed)
+    {
         // The same call succeeded in `suspend`.
         let _ = os::allow_huge_pages(true);
     }

@@ -8,7 +8,7 @@ pub struct SharedCounter(AtomicU64);
 
 impl SharedCounter {
     pub fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.0.load(Ordering::Acquire)
     }
 
     /// Returns the new value.
@@ -17,7 +17,7 @@ impl SharedCounter {
     }
 
     pub fn sub(&self, amount: u64) {
-        self.0.fetch_sub(amount, Ordering::Relaxed);
+        self.0.fetch_sub(amount, Ordering::Release);
     }
 
     /// Returns the new value.
