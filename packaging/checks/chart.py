@@ -33,8 +33,9 @@ ALERTS = {
         {"redis_cluster_metadata_leader": "0x20", 'tsubame_cluster_consistency,mode="strong"': "1x20"},
         {"redis_cluster_metadata_leader": "1x20", 'tsubame_cluster_consistency,mode="strong"': "1x20"}),
     "TsubameClockOffset": ({"redis_cluster_clock_offset_ms": "-1500x20"}, {"redis_cluster_clock_offset_ms": "900x20"}),
-    "TsubameMemoryHigh": ({"redis_memory_used_bytes": "95x20", "redis_memory_max_bytes": "100x20"},
-                          {"redis_memory_used_bytes": "85x20", "redis_memory_max_bytes": "100x20"}),
+    "TsubameMemoryHigh": tuple(
+        {"redis_memory_used_bytes": "95x20", "redis_memory_max_bytes": "100x20", "redis_mem_not_counted_for_eviction_bytes": values}
+        for values in ("0x20", "10x20")),
     "TsubamePersistenceFailing": ({"redis_aof_last_write_status": "0x20", "redis_rdb_last_bgsave_status": "1x20"},
                                   {"redis_aof_last_write_status": "1x20", "redis_rdb_last_bgsave_status": "1x20"}),
     "TsubameConnectionsRejected": ({"redis_rejected_connections_total": "0+1x20"}, {"redis_rejected_connections_total": "9x20"}),

@@ -69,7 +69,8 @@ groups:
       # A cache, and a node with tiered storage, are expected to be full.
       - alert: TsubameMemoryHigh
         expr: >-
-          (redis_memory_used_bytes{job=~"tsubame.*"} > 0.9 * (redis_memory_max_bytes{job=~"tsubame.*"} > 0))
+          (redis_memory_used_bytes{job=~"tsubame.*"} - redis_mem_not_counted_for_eviction_bytes{job=~"tsubame.*"}
+          > 0.9 * (redis_memory_max_bytes{job=~"tsubame.*"} > 0))
           unless on (job, instance) redis_instance_info{job=~"tsubame.*", maxmemory_policy=~"allkeys.*"}
           unless on (job, instance) tsubame_tiered_size_bytes{job=~"tsubame.*"}
         for: 5m

@@ -46,7 +46,7 @@ function memberProblems(member) {
     info.aof_enabled === '1' && info.aof_last_bgrewrite_status === 'err' && 'could not rewrite its append-only file',
     info.rdb_last_bgsave_status === 'err' && 'could not save a snapshot',
     Number(info.cluster_metadata_save_ms) > SAVE_MS_MAX && 'is a voter with a slow disk, which delays failovers',
-    isFull && Number(info.used_memory) >= Number(info.maxmemory) && 'has reached maxmemory',
+    isFull && info.used_memory - (info.mem_not_counted_for_evict ?? 0) >= Number(info.maxmemory) && 'has reached maxmemory',
     Number(info.connected_clients) >= Number(info.maxclients) && 'has reached maxclients',
   ].filter(Boolean)
 }

@@ -115,11 +115,15 @@ async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
     }
     for (at, member) in members.iter().enumerate().filter(|(at, _)| growth[*at] > 0.0) {
         let Some(limit) = data_limit(member) else { continue };
+        let uncounted_bytes = member.info.number("mem_not_counted_for_evict") as f64;
         // A detached replica deletes its keys before it receives slots.
         let needed = growth[at]
             + match plan.detached.contains(&at) {
                 true => member.info.number("used_memory_startup") as f64,
-                false => member.info.number("used_memory") as f64 - expected_saving(member),
+                false => {
+                    member.info.number("used_memory") as f64
+                        - expected_saving(member).max(uncounted_bytes)
+                }
             };
         if needed > import_memory_max(limit) as f64 {
             return refuse(format!(

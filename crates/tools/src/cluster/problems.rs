@@ -273,7 +273,9 @@ impl Diagnosis<'_> {
     fn check_resources(&mut self, member: &Member, state: &Info) {
         let info = &member.info;
         let has_failed = |field| info.text(field) == "err";
-        let reaches = |field, limit| (1..=info.number(field)).contains(&info.number(limit));
+        let reaches = |value, limit| (1..=value).contains(&info.number(limit));
+        let counted_bytes =
+            info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
         let available = info.text("dir_available_bytes").parse::<u64>();
         let check_disk = "Free or repair its disk. Its log has the error";
         let add_memory = self.pick(
@@ -305,7 +307,7 @@ impl Diagnosis<'_> {
             (
                 info.text("maxmemory_policy") == "noeviction"
                     && !member.is_tiered()
-                    && reaches("used_memory", "maxmemory"),
+                    && reaches(counted_bytes, "maxmemory"),
                 "has reached maxmemory and refuses writes",
                 add_memory,
             ),
@@ -326,7 +328,7 @@ impl Diagnosis<'_> {
                 "Check the backup store. INFO backup has the error",
             ),
             (
-                reaches("connected_clients", "maxclients"),
+                reaches(info.number("connected_clients"), "maxclients"),
                 "has reached maxclients and refuses connections",
                 "Close idle connections to it, or raise maxclients",
             ),

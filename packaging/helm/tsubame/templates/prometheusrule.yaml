@@ -106,7 +106,7 @@ spec:
         {{- /* With tiered storage, the memory in use is always close to maxmemory. */}}
         {{- else if not $isCache }}
         - alert: TsubameMemoryHigh
-          expr: redis_memory_used_bytes{{ $nodes }} > 0.9 * (redis_memory_max_bytes{{ $nodes }} > 0)
+          expr: redis_memory_used_bytes{{ $nodes }} - redis_mem_not_counted_for_eviction_bytes{{ $nodes }} > 0.9 * (redis_memory_max_bytes{{ $nodes }} > 0)
           for: 5m
           labels: { severity: warning }
           annotations:
