@@ -431,6 +431,7 @@ impl Applier {
                 received = connection.read_raw(splitter.decoder.input()), if !is_full => {
                     record_received(&self.server, self.generation, received?);
                     last_received_at = Instant::now();
+                    self.registration.info.last_active_ms.store(unix_ms(), Ordering::Relaxed);
                 }
                 () = tokio::time::sleep_until(next_poll) => {}
                 () = self.server.replication.ack_request.notified() => next_ack = Instant::now(),

@@ -123,6 +123,7 @@ impl BatchPlan {
                         allows_task &= logged.locks_only_keys();
                         has_undeclared_keys |= matches!(logged.command.spec.run, Run::Extending(_));
                         last_write_end = byte;
+                        client.set_last_command(Some(logged.command));
                         commands.push(logged, record.spans());
                     }
                     Err(error) => {
