@@ -4,8 +4,9 @@ Without suites, it measures the headline cells, which the README shows, in at mo
 the build. With suites or --all, it measures all of their cells, with about 30 seconds for each.
 A cell gets more rounds while its result is undecided. The machine must be otherwise idle.
 
-Each cell is saved to docs/benchmarks.json when it is finished, and other cells are kept. At the
-end, docs/benchmarks.md, docs/images/benchmarks.svg and the README's figures are generated from it.
+The default run replaces docs/benchmarks.json. A run with suites or --all replaces only its own
+cells in docs/reference/benchmarks.json. Each cell is saved when it is finished. At the end, the
+pages beside these files, the chart and the README's figures are generated from them.
 
 The peers are installed from conda-forge into TSUBAME_TEST_CACHE (default ~/.cache/tsubame-tests).
 Without micromamba, they are taken from PATH. The real records of the suite `memory` are downloaded
@@ -38,18 +39,23 @@ def main() -> int:
     # Unwind on these signals, so that the servers are stopped.
     for number in signal.SIGTERM, signal.SIGHUP:
         signal.signal(number, lambda *_: sys.exit(1))
-    output = options.output or (ROOT if options.size == "full" else tools.TARGET / "bench")
-    results = Results(output / report.RESULTS)
+    # A part of the default run must not replace the published one.
+    is_trial = options.size != "full" or (options.plan and (options.only or options.no_peers))
+    output = options.output or (tools.TARGET / "bench" if is_trial else ROOT)
+    default, reference = report.read(output)
+    results = default if options.plan else reference
     try:
         if not options.report:
+            if options.plan:
+                results.suites.clear()
             run_suites(start_session(options, results), options.suites, options.minutes)
-        if not any(results.suites.values()):
+        if not any([*default.suites.values(), *reference.suites.values()]):
             raise BenchError(f"there are no results in {results.path}")
-        report.write(results, output)
+        report.write(default, reference, output)
     except (BenchError, OSError) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 1
-    print(f"Wrote {output / report.PAGE}")
+    print(f"Wrote {output / report.PAGE} and {output / report.REFERENCE_PAGE}")
     if options.report:
         return 0
     for outcome in "skipped", "failed":
@@ -76,7 +82,7 @@ def parse_options() -> argparse.Namespace:
         help="use shorter measurements and less data; writes to target/bench")
     add("--smoke", dest="size", action="store_const", const="smoke",
         help="only check that the suites run; writes to target/bench")
-    add("--report", action="store_true", help="only generate the documents from the JSON file")
+    add("--report", action="store_true", help="only generate the documents from the JSON files")
     add("--output", type=path, metavar="DIR", help="write README.md and docs/ in this directory")
     add("--server", type=path, metavar="PATH", help="Tsubame binary (default: a release build)")
     add("--tsubame-bench", type=path, metavar="PATH", help="default: a release build")

@@ -38,6 +38,7 @@ METRICS = {
     "amplification": Metric("Write amplification", "times"),
     "fill_percent": Metric("Part of the device in use", "%", is_compared=False),
     "peak_percent": Metric("Peak resident memory, relative to `maxmemory`", "%"),
+    "save_percent": Metric("Peak memory, relative to the start of the save", "%"),
     "seconds": Metric("Duration", "s"),
     "cpu_seconds": Metric("CPU time", "s"),
     "tool_mb": Metric("Peak resident memory of the tool", "MB", is_compared=False),

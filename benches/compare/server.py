@@ -42,6 +42,7 @@ class Server:
         self.start(product)
 
     def start(self, product: Product) -> None:
+        self.product = product
         config = [product.config_file] if product.config_file else []
         command = [product.program, *config, "--port", self.port, "--bind", "127.0.0.1"]
         with self.log.open("w") as log:
@@ -89,6 +90,15 @@ class Server:
     def resident_bytes(self) -> int:
         pages = Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]
         return int(pages) * os.sysconf("SC_PAGE_SIZE")
+
+    def anonymous_bytes(self) -> int:
+        """Returns the memory of the server and its children. A shared page counts once."""
+        pid, kib = self.process.pid, self.proc_field("smaps_rollup", "Pss_Anon")
+        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+            # The child can exit at any time.
+            with suppress(FileNotFoundError, ProcessLookupError):
+                kib += int(machine.find(f"/proc/{child}/smaps_rollup", r"Pss_Anon:\s*(\d+)") or 0)
+        return kib * 1024
 
     def peak_resident_bytes(self) -> int:
         return self.proc_field("status", "VmHWM") * 1024

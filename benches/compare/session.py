@@ -13,12 +13,14 @@ from .server import Product
 
 # A cell gets this many rounds even if they exceed its time.
 ROUNDS_MIN = 6
+# The minimum is lower once the run is in its reserve and has less than this time for each cell.
+LATE_ROUNDS_MIN, LATE_SECONDS = 3, 50
 # The time for the rounds of a cell, if it does not get a share of the run's time.
 CELL_SECONDS = 30
 # Memory varies little, and each of its rounds needs new servers.
 MEMORY_ROUNDS = 5
-# The shares leave this much of the run's time unused, so that the last cell can finish.
-RESERVE_SECONDS = 20
+# The shares leave this much of the run's time unused, for cells that exceed theirs.
+RESERVE_SECONDS = 150
 
 
 @dataclass(frozen=True)
@@ -95,18 +97,20 @@ class Session:
             print(f"FAILED: {what}: {error}", flush=True)
             self.results.add_failure(what)
 
-    def alternate(self, cell: str, servers: list, measure) -> None:
+    def alternate(self, cell: str, servers: list, measure, rounds_max: int = LOOKS[-1]) -> None:
         """Records rounds of `measure(server)` until the cell is decided or its time is used up."""
         samples = {server.name: [] for server in servers}
         started, seconds = time.monotonic(), self.take_time_share(cell)
-        for count in range(1, (self.rounds or LOOKS[-1]) + 1):
+        is_late = seconds <= 0 and deadline.seconds_left() < LATE_SECONDS * (len(self.pending) + 1)
+        rounds_min = LATE_ROUNDS_MIN if is_late else ROUNDS_MIN
+        for count in range(1, (self.rounds or rounds_max) + 1):
             for server in round_order(servers, count - 1):
                 samples[server.name].append(measure(server))
             if self.rounds:
                 continue
             if count in LOOKS and is_decided(by_metric(samples), self.is_sweep):
                 break
-            if count >= ROUNDS_MIN and (time.monotonic() - started) * (count + 1) / count > seconds:
+            if count >= rounds_min and (time.monotonic() - started) * (count + 1) / count > seconds:
                 break
         self.record(cell, samples)
 

@@ -14,9 +14,9 @@ from pathlib import Path
 from unittest import mock
 from xml.etree import ElementTree
 
-from . import ROOT, BenchError, deadline, headline, inference, metrics, report, session, tools
+from . import ROOT, BenchError, cli, deadline, headline, inference, metrics, report, session, tools
 from .inference import LOOKS, Verdict
-from .report import chart
+from .report import chart, readme
 from .results import Results
 from .server import Product
 from .suites import memory
@@ -120,6 +120,11 @@ class RoundsTest(unittest.TestCase):
                   for cell, speed in (("decided", 2), ("second", 1), ("third", 1))]
         self.assertEqual(counts, [12, 28, 28])
 
+    def test_late_run_shortens_its_cells(self):
+        self.enter(mock.patch.object(deadline, "_end", session.LATE_SECONDS - 1))
+        result = self.simulate(1, 1, seconds=1, run=self.new_session({"suite": ["cell"]}))
+        self.assertEqual(len(result.ours), session.LATE_ROUNDS_MIN)
+
     def test_three_servers_run_in_every_order(self):
         self.assertEqual(len({tuple(session.round_order([1, 2, 3], n)) for n in range(6)}), 6)
 
@@ -157,20 +162,20 @@ class ReportTest(unittest.TestCase):
         results.add_cell("threads", "Queue", rounds(
             "throughput", **{"threads 1": [100, 120], "threads 2": [90, 108]}))
         results.save()
-        self.documents = report.documents(Results(self.path))
+        self.documents = report.documents(Results(self.path), Results(self.path))
 
-    def test_row_has_the_result_against_the_stronger_peer_and_its_run(self):
-        row = "| 200 ±1% | 100 ±0% | 160 ±0% | ahead: 1.25 (1.18–1.32) | 3 | earlier at abc123 |"
+    def test_row_has_the_result_against_the_stronger_peer(self):
+        row = "| 200 ±1% | 100 ±0% | 160 ±0% | ahead: 1.25 (1.18–1.32) | 3 |"
         self.assertIn(row, self.documents[report.PAGE])
 
     def test_only_significant_losses_are_listed(self):
-        page, readme = self.documents[report.PAGE], self.documents[report.README]
+        page, summary = self.documents[report.PAGE], self.documents[report.README]
         self.assertIn("ahead in 1, tied in 1 and behind in 1 of 3", page)
         self.assertIn("| Tsubame: 100 bytes | Valkey: 80.0 bytes | behind: 0.80", page)
         self.assertIn("| threads 2: 98.6/s | threads 1: 110/s | behind: 0.90", page)
         self.assertIn("Skipped: bullmq (no npm)", page)
-        self.assertIn("Cities as hashes (25% above Valkey).", readme)
-        self.assertNotIn("SET, depth 1", readme)
+        self.assertIn("Cities as hashes (25% above Valkey).", summary)
+        self.assertNotIn("SET, depth 1", summary)
 
     def test_ties_that_are_too_noisy_are_not_presented_as_equality(self):
         for name in report.PAGE, report.README:
@@ -181,12 +186,53 @@ class ReportTest(unittest.TestCase):
         results = Results(self.path)
         results.run_name = "earlier"
         results.add_cell("sentinel", "Fault", rounds("lost_writes", Tsubame=[0, 1], Valkey=[0, 0]))
-        self.assertIn("| Fault | 1 | 0 | 2 |", report.documents(results)[report.PAGE])
+        self.assertIn("| Fault | 1 | 0 | 2 |", report.page.render_reference(results))
 
     def test_default_run_renews_the_whole_chart(self):
         for _, rows in chart.PANELS:
             for suite, cell, _ in rows:
                 self.assertIn(cell, headline.CELLS[suite])
+
+    def test_default_run_renews_the_whole_summary(self):
+        for _, suite, cell, _ in readme.SUMMARY:
+            self.assertIn(cell, headline.CELLS[suite])
+
+    def test_summary_states_gains_and_losses(self):
+        results = Results(self.path)
+        for cell, ours in ("a", 1), ("b", 4):
+            results.add_cell("breadth", cell, rounds("cpu_us", Tsubame=[ours], Valkey=[4]))
+        text = " ".join(" ".join(readme.summarize(results)).split())
+        self.assertIn("| 100 bytes | 80.0 bytes (Valkey) | 25% more |", text)
+        self.assertIn("50% less CPU time", text)
+
+    def test_specialized_suite_is_dated_and_its_loss_is_in_the_readme(self):
+        reference = Results(self.path)
+        reference.run_name = "earlier"
+        reference.add_cell("search", "Query", rounds("throughput", Tsubame=[1, 1], Redis=[2, 2]))
+        documents = report.documents(Results(self.path), reference)
+        self.assertIn("Search\n\nMeasured on earlier at abc123.", documents[report.REFERENCE_PAGE])
+        self.assertIn("Query (50% below Redis)", documents[report.README])
+        self.assertNotIn("Query", documents[report.PAGE])
+
+    def test_main_page_has_only_the_last_default_run(self):
+        def run(name: str, *arguments: str) -> None:
+            def measure(results: Results, *_) -> None:
+                results.run_name = name
+                results.run = results.runs[name] = {"details": DETAILS, "skipped": [], "failed": []}
+                results.add_cell("commands", name, rounds("throughput", Tsubame=[1]))
+                results.save()
+
+            argv = ["bench", "--output", str(self.path.parent), *arguments]
+            with (mock.patch.multiple(cli, start_session=lambda _, results: results,
+                                      run_suites=measure, signal=mock.Mock()),
+                  mock.patch.object(sys, "argv", argv), redirect_stdout(io.StringIO())):
+                self.assertEqual(cli.main(), 0)
+
+        run("first")
+        run("second")
+        run("named", "commands")
+        self.assertEqual([list(results.runs) for results in report.read(self.path.parent)],
+                         [["second"], ["named"]])
 
     def test_bars_are_proportional(self):
         svg = ElementTree.fromstring(self.documents[report.CHART])
@@ -206,6 +252,6 @@ class ReportTest(unittest.TestCase):
 
     @unittest.skipUnless((ROOT / report.RESULTS).exists(), "no results are committed")
     def test_committed_documents_match_the_committed_results(self):
-        for name, text in report.documents(Results(ROOT / report.RESULTS)).items():
+        for name, text in report.documents(*report.read(ROOT)).items():
             self.assertEqual((ROOT / name).read_text(encoding="utf-8"), text,
                              f"{name} is out of date; run scripts/bench --report")

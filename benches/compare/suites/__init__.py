@@ -1,8 +1,8 @@
 """The suites, in the order of the report."""
 
 from . import (breadth, bullmq, cache, closed_loop, cluster, importing, json, latency, memory,
-               probabilistic, search, search_shapes, sentinel, strong, tiered, time_series,
-               vector_set)
+               operations, probabilistic, search, search_shapes, sentinel, strong, tiered,
+               time_series, vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -13,6 +13,7 @@ SUITES = {
     "latency": latency.SUITE,
     "cache": cache.SUITE,
     "bullmq": bullmq.SUITE,
+    "operations": operations.SUITE,
     "cluster": cluster.SUITE,
     "strong": strong.SUITE,
     "sentinel": sentinel.SUITE,

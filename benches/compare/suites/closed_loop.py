@@ -86,8 +86,7 @@ COMMANDS = Suite(
     "Commands",
     "Single commands on uniformly random keys. `GET` and `SET` use one million existing "
     "keys with 32-byte values. `ZADD` uses one sorted set. "
-    "`HSET`, `LPUSH` and `SADD` start each round without keys. In runs before 2026-12-28, they "
-    "kept the keys of earlier rounds.",
+    "`HSET`, `LPUSH` and `SADD` start each round without keys.",
     lambda session: run_workloads(session, session.products, workloads.COMMANDS))
 
 APPLICATIONS = Suite(

@@ -198,7 +198,6 @@ macro_rules! guides {
             unchecked.sort();
             let reference = [
                 "README.md",
-                "benchmarks-operations.md",
                 "benchmarks.md",
                 "compatibility.md",
                 // packaging/test.py checks these three.

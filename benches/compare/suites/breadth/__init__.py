@@ -10,8 +10,9 @@ from . import requests
 from .cells import CELLS, Cell
 from .deployment import Deployment
 
-# The CPU time of the slowest server in one round.
-ROUND_SECONDS = 0.1
+# The duration of one round on the slowest server. CPU time would not bound a cell that waits for
+# the disk or the client.
+ROUND_SECONDS = 0.06
 # After this time without use, Tsubame has made the values of a cell compact.
 IDLE_SECONDS = 15
 
@@ -50,9 +51,15 @@ def run_cell(session: Session, cell: Cell, stack: ExitStack) -> None:
 
 
 def warm_up(deployments: list[Deployment], seconds: float) -> int:
-    """Returns the number of batches that take the slowest server this much CPU time."""
+    """Returns the number of batches that take the slowest server this much time."""
+    def duration(deployment: Deployment) -> float:
+        started = time.monotonic()
+        deployment.send(count)
+        return time.monotonic() - started - deployment.silence_seconds
+
     count = requests.CONNECTIONS
-    while (used := max(it.send(count) for it in deployments)) < seconds / 5:
+    # The minimum of two attempts keeps a single stall from shortening all rounds.
+    while (used := max(min(duration(it), duration(it)) for it in deployments)) < seconds / 8:
         count *= 3
     return max(requests.CONNECTIONS, int(count * seconds / used))
 

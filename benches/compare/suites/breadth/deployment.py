@@ -33,6 +33,7 @@ class Deployment:
                           for number, listener in enumerate(self.listeners)}
         for listener, request in self.listening.items():
             listener.sendall(request)
+        self.silence_seconds = 0.02 if self.listeners else 0
         self.sockets = {it.fileno(): it for it in self.senders + self.listeners}
         self.poll = stack.enter_context(select.epoll())
         for descriptor in self.sockets:
@@ -96,7 +97,7 @@ class Deployment:
 
     def exchange(self, batches: Iterator[bytes]) -> None:
         """Keeps one batch in flight on each sender, and reads until the listeners fall silent."""
-        tails, silence = {}, 0.02 if self.listeners else 0
+        tails = {}
 
         def send_next(sender: socket.socket) -> None:
             if batch := next(batches, None):
@@ -105,7 +106,7 @@ class Deployment:
 
         for sender in self.senders:
             send_next(sender)
-        while events := self.poll.poll(resp.TIMEOUT_SECONDS if tails else silence):
+        while events := self.poll.poll(resp.TIMEOUT_SECONDS if tails else self.silence_seconds):
             for connection in (self.sockets[descriptor] for descriptor, _ in events):
                 if not (size := connection.recv_into(self.buffer)):
                     raise BenchError(f"{self.name} closed a connection")
