@@ -160,11 +160,12 @@ impl Node {
 /// Formats the node for the log: its ID, then its human-readable name or its address.
 impl fmt::Display for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let port = self.address.data_port(self.address.port == 0);
         match self.announce.human_nodename.as_str() {
             "" if self.address.ip.contains(':') => {
-                write!(f, "{} ([{}]:{})", self.id, self.address.ip, self.address.port)
+                write!(f, "{} ([{}]:{port})", self.id, self.address.ip)
             }
-            "" => write!(f, "{} ({}:{})", self.id, self.address.ip, self.address.port),
+            "" => write!(f, "{} ({}:{port})", self.id, self.address.ip),
             name => write!(f, "{} ({name})", self.id),
         }
     }

@@ -90,11 +90,8 @@ fn check_target(members: &[Member], source: &Member, target: &Member) -> Result<
 fn expected_saving(member: &Member) -> f64 {
     let saved = member.info.number("compression_saved_bytes")
         + member.info.number("hash_template_saved_bytes");
-    // As in the server, the factor covers the allocator's rounding. The rest is not data.
-    let bytes = 2 * member.info.number("compression_pending_bytes")
-        + member.info.number("mem_compression_dictionaries")
-        + member.info.number("mem_not_counted_for_evict");
-    bytes.min(4 * saved) as f64
+    // As in the server, the factor covers the allocator's rounding.
+    (2 * member.info.number("compression_pending_bytes")).min(4 * saved) as f64
 }
 
 /// Estimates the final size of each target. A plan that fails halfway would leave it nearly full.
@@ -107,7 +104,7 @@ async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
         let sizes = weights::slot_sizes(&members[moves[0].source]).await?;
         for Move { source, target, slots } in moves {
             let bytes: f64 = slots.iter().filter_map(|slot| sizes.get(&slot)).sum();
-            let data_bytes = members[*source].info.number("used_memory_dataset").max(1) as f64;
+            let data_bytes = weights::data_bytes_in_memory(&members[*source]).max(1) as f64;
             let bytes = bytes * (1.0 - expected_saving(&members[*source]) / data_bytes).max(0.0);
             growth[*target] += bytes;
             growth[*source] -= bytes;
@@ -122,7 +119,8 @@ async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
                 true => member.info.number("used_memory_startup") as f64,
                 false => {
                     member.info.number("used_memory") as f64
-                        - expected_saving(member).max(uncounted_bytes)
+                        - uncounted_bytes
+                        - expected_saving(member)
                 }
             };
         if needed > import_memory_max(limit) as f64 {

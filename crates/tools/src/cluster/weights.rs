@@ -76,13 +76,23 @@ async fn slot_loads(node: &Node, duration: Duration) -> Result<HashMap<u16, f64>
     Ok(loads)
 }
 
+/// Returns `used_memory_dataset` without what stays on a node when its keys leave, such as the Lua
+/// state of each worker.
+pub(super) fn data_bytes_in_memory(member: &Member) -> u64 {
+    let bytes = |field| member.info.number(field);
+    // The log is not a part of the data set in the first place.
+    let log = bytes("mem_clients_slaves") + bytes("mem_aof_buffer");
+    let uncounted = bytes("mem_not_counted_for_evict").saturating_sub(log);
+    bytes("used_memory_dataset").saturating_sub(uncounted + bytes("mem_compression_dictionaries"))
+}
+
 /// Estimates the bytes in each slot of a primary that has keys. Only database 0 is sampled.
 /// Samples can miss large keys, so the sizes are scaled up to the size of the data set.
 pub(super) async fn slot_sizes(owner: &Member) -> Result<HashMap<u16, f64>> {
     let node = owner.node()?;
     let mut counts: Vec<(u16, f64)> = slot_stats(node, "key-count").await?.into_iter().collect();
     counts.retain(|(_, count)| *count > 0.0);
-    let data_bytes = owner.info.number("used_memory_dataset") + owner.tiered_bytes();
+    let data_bytes = data_bytes_in_memory(owner) + owner.tiered_bytes();
     let average = data_bytes / owner.info.key_count().max(1);
     let run = async |batch: Batch<'_>, command| {
         batch.run().await.all::<Value>().map_err(|error| node.error(command, error))
