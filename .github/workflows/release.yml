@@ -35,14 +35,19 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 150
     # A binary that is linked on the runner itself would need a newer glibc than the baseline.
     container: docker.io/library/rust:1-bookworm
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: apt-get update && apt-get install -y --no-install-recommends debhelper umoci
+      - run: apt-get update && apt-get install -y --no-install-recommends debhelper umoci python3 redis-tools npm
+      - run: rustup component add llvm-tools
+      - name: Build with profile-guided optimization
+        run: |
+          binary=$(scripts/build-pgo)
+          echo "TSUBAME_BINARY=$binary" >>"$GITHUB_ENV"
       - run: scripts/package archive
       - run: scripts/release test target/packages/*.tar.gz
       - run: scripts/package deb
