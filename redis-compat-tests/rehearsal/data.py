@@ -1,0 +1,66 @@
+"""Real data for the applications: the cities and the API documentation of the benchmarks."""
+
+import json
+import math
+import random
+import re
+import zlib
+from itertools import islice
+
+from compare import records
+
+DIMENSIONS = 32
+
+
+class Corpus:
+    def __init__(self, small: bool):
+        self.cities = records.cities()[::10 if small else 1]
+        shapes = (shape for _, shape in records.api_shapes(10 if small else 1))
+        self.shapes = list(islice((it for it in shapes if "documentation" in it), 50_000))
+        self.texts = [text for text in map(records.plain_text, self.shapes) if keywords(text)]
+
+    def page(self, rng: random.Random) -> str:
+        """Returns HTML of a few hundred bytes to about 50 KB."""
+        paragraphs = rng.choices(self.texts, k=min(int(2 * rng.paretovariate(1)), 300))
+        return "".join(f"<p>{text}</p>\n" for text in paragraphs)
+
+    def catalog(self, rng: random.Random, count: int) -> dict[str, tuple[str, object]]:
+        """Returns `count` keys, each with its type and value."""
+        kinds = {"city": 40, "api": 30, "article": 10, "image": 17, "log": 1, "names": 1, "rank": 1}
+        return {f"{kind}:{number}": self.record(kind, rng)
+                for number, kind in enumerate(rng.choices(list(kinds), kinds.values(), k=count))}
+
+    def record(self, kind: str, rng: random.Random) -> tuple[str, object]:
+        if kind == "city":
+            fields = rng.choice(self.cities).items()
+            return "hash", {name.encode(): str(value).encode() for name, value in fields}
+        if kind == "api":
+            return "string", json.dumps(rng.choice(self.shapes)).encode()
+        if kind == "article":
+            return "string", self.page(rng).encode()
+        if kind == "image":
+            # Like an image, this value cannot be compressed.
+            return "string", rng.randbytes(rng.randrange(500, 20_000))
+        length = rng.choice([5, 50, 300])
+        if kind == "log":
+            return "list", [text.encode() for text in rng.choices(self.texts, k=length)]
+        sizes = {it["name"].encode(): it["population"] for it in rng.sample(self.cities, length)}
+        return ("set", set(sizes)) if kind == "names" else ("zset", sizes)
+
+
+def words(text: str) -> list[str]:
+    return re.findall("[a-z]+", text.lower())[:60]
+
+
+def keywords(text: str) -> list[str]:
+    """Returns the words that are longer than any stop word."""
+    return [word for word in words(text) if len(word) > 5]
+
+
+def embed(text: str) -> list[float]:
+    """Returns a unit vector of hashed word counts, so similar texts have similar vectors."""
+    counts = [0] * DIMENSIONS
+    for word in words(text):
+        counts[zlib.crc32(word.encode()) % DIMENSIONS] += 1
+    length = math.hypot(*counts)
+    return [count / length for count in counts]

@@ -1,0 +1,261 @@
+"""The tasks and the status checks that all deployments share."""
+
+import random
+import shutil
+import socket
+import ssl
+import time
+from datetime import datetime, timezone
+from pathlib import Path
+
+import redis
+
+from .. import require
+from ..applications import PORTABLE, Catalog, Endpoint, Fleet, Search
+from ..model import keeps_growing
+from ..site import Node, Site
+
+MEMORY_SHARE = 0.8
+
+
+def task(*guides: str, errors: tuple[str, ...] = ()):
+    """Declares a task, with the guides that describe it and the errors that it can cause."""
+    def declare(method):
+        method.guides, method.errors = list(guides), errors
+        return method
+
+    return declare
+
+
+class Deployment:
+    """A subclass adds `start_redis`, `migrate_from_redis`, `migrate_to_redis` and its own tasks."""
+
+    SHARDS = 1
+    # Each round shuffles these lists. The tasks within a list depend on each other.
+    TASKS = [["rotate_password"], ["rotate_certificate"], ["back_up_and_restore"], ["undo_flushall"],
+             ["kill_primary"], ["fill_disk"], ["restart"], ["rolling_restart"]]
+
+    def __init__(self, site: Site, fleet: Fleet):
+        self.site, self.fleet = site, fleet
+        self.random = random.Random(site.options.seed)
+        self.nodes: list[Node] = []
+        self.backups = site.directory / "backups"
+        site.stack.callback(shutil.rmtree, self.backups, ignore_errors=True)
+        # The settings of each new Tsubame node. `limit_memory` lowers the limit.
+        self.settings = {"maxmemory": (32 if site.options.small else 200) << 20,
+                         "maxmemory-policy": "volatile-lru", "backup-url": f"file://{self.backups}"}
+
+    def endpoint(self) -> Endpoint:
+        return self.endpoint_at("server", [self.primary().port])
+
+    def endpoint_at(self, kind: str, ports: list[int]) -> Endpoint:
+        return Endpoint(kind, ports, self.site.password, self.site.tls_options())
+
+    def new_node(self) -> Node:
+        return Node(self.site, {**self.settings, "primaryauth": self.site.password}).start()
+
+    def new_redis(self, **settings) -> Node:
+        return Node(self.site, {"masterauth": self.site.password, **settings}, is_redis=True).start()
+
+    def start_redis(self) -> None:
+        self.nodes = [self.new_redis()]
+
+    def primaries(self) -> list[Node]:
+        return [node for node in self.nodes if node.must_run and node.is_primary()]
+
+    def primary(self) -> Node:
+        primaries = self.primaries()
+        require(len(primaries) == self.SHARDS, f"{len(primaries)} nodes claim to be a primary")
+        return self.random.choice(primaries)
+
+    def retire(self, node: Node) -> None:
+        node.shut_down()
+        node.discard()
+        self.nodes.remove(node)
+
+    def reconfigure_clients(self) -> None:
+        with self.fleet.stopped(self.endpoint):
+            pass
+
+    def verify_catalog(self, endpoint: Endpoint | None = None) -> None:
+        self.fleet.applications[Catalog].verify_all(endpoint or self.endpoint())
+
+    def wait_until_ready(self, node: Node) -> None:
+        self.site.wait(f"{node} is ready", lambda: node.probe("/ready"), 0.05)
+        require(not node.info("persistence")["loading"], f"{node} is ready while it loads")
+
+    def status(self) -> str:
+        site, node = self.site, next(node for node in self.nodes if node.must_run)
+        return site.run(site.options.server, "cluster", "status", node.address, *site.tls,
+                        expect=None)
+
+    def wait_until_healthy(self) -> None:
+        self.site.wait("the status is healthy", lambda: "is healthy" in self.status(), 0.3)
+
+    def require_unhealthy(self, cause: str) -> None:
+        status = self.status()
+        require("is healthy" not in status, f"{cause}, but the status is:\n{status}")
+
+    def settle(self) -> None:
+        """Waits until the deployment reports that it has recovered."""
+        for node in self.nodes:
+            if not node.is_redis:
+                self.wait_until_ready(node)
+
+    def check_status(self) -> None:
+        """Compares the reports of the nodes with the fact that all applications work."""
+        for node in self.nodes:
+            if node.is_redis:
+                continue
+            node.check_evictions()
+            require(node.probe("/health"), f"/health fails on {node}")
+            is_primary = node.is_primary()
+            require(node.probe("/primary") == is_primary, f"/primary contradicts the role of {node}")
+            if is_primary:
+                node.wait_for(aof_last_write_status="ok", backup_status="streaming")
+            else:
+                node.wait_for(master_link_status="up", replica_promotion_blocker="none")
+        for node in self.site.nodes:
+            require("panicked" not in node.log.read_text(), f"the log of {node} has a panic")
+
+    def memory_used(self) -> int:
+        """Returns the bytes that count towards maxmemory on the fullest primary."""
+        return max(counted_memory(node.info("memory")) for node in self.primaries())
+
+    def refuse_writes_on_full_disk(self, node: Node) -> None:
+        errors = sum(application.errors for application in self.fleet)
+        node.wait_for(aof_last_write_status="err")
+        require(node.metric("redis_aof_last_write_status") == 0, "the metrics hide a full disk")
+        self.site.wait("an application is refused",
+                       lambda: sum(application.errors for application in self.fleet) > errors)
+
+    def source_options(self) -> list[str]:
+        tls = [f"--source-{word[2:]}" if word.startswith("--") else word for word in self.site.tls]
+        return ["--from", self.nodes[0].address, *tls]
+
+    def check_source(self) -> None:
+        self.site.tsubame("import --check", *self.source_options(), expect="can move", tls=False)
+
+    def rewrite_aof(self, node: Node) -> None:
+        idle = {"aof_rewrite_in_progress": 0, "aof_rewrite_scheduled": 0}
+        node.wait_for(**idle)
+        node.cli("bgrewriteaof", expect="Background")
+        node.wait_for(**idle, aof_last_bgrewrite_status="ok")
+
+    @task("moving")
+    def start_on_redis(self) -> None:
+        self.start_redis()
+        self.fleet.add(PORTABLE, self.endpoint())
+
+    @task("search", errors=("^BusyLoadingError",))
+    def create_indexes(self) -> None:
+        self.fleet.add([Search], self.endpoint())
+
+    @task("tuning")
+    def limit_memory(self) -> None:
+        """Sets maxmemory so that the compressed data and the buffers take 80% of it."""
+        def is_compressed(node: Node) -> bool:
+            info = node.info("memory")
+            return info.get("compression_pending_bytes", 0) < info["used_memory"] / 10
+
+        self.site.wait("the data is compressed", lambda: all(map(is_compressed, self.primaries())))
+        # The size of the backlog follows the limit.
+        for _ in range(2):
+            self.settings["maxmemory"] = int(self.memory_used() / MEMORY_SHARE)
+            for node in self.nodes:
+                node.configure("maxmemory", self.settings["maxmemory"])
+            self.fleet.work(3)
+
+    @task("security")
+    def rotate_password(self) -> None:
+        old, new = self.site.password, f"secret-{self.random.getrandbits(64):x}"
+        self.change_default_user(f">{new}")
+        for node in self.nodes:
+            self.site.wait(f"{node} accepts the new password", lambda: self.accepts(node, new))
+        self.site.password = new
+        for node in self.nodes:
+            node.log_in()
+            node.settings["requirepass"] = new
+            if "primaryauth" in node.settings:
+                node.configure("primaryauth", new)
+        self.reconfigure_clients()
+        self.change_default_user("resetpass", f">{new}")
+        for node in self.nodes:
+            self.site.wait(f"{node} refuses the old password", lambda: not self.accepts(node, old))
+
+    def change_default_user(self, *rules: str) -> None:
+        for node in self.nodes:
+            node.cli("acl setuser default", *rules)
+
+    def accepts(self, node: Node, password: str) -> bool:
+        try:
+            return node.client.auth(password)
+        except redis.AuthenticationError:
+            return False
+
+    @task("security")
+    def rotate_certificate(self) -> None:
+        site = self.site
+        site.issue_certificate()
+        issued = ssl.PEM_cert_to_DER_cert(Path(site.cert).read_text())
+        context = ssl.create_default_context(cafile=site.ca)
+        context.load_cert_chain(site.cert, site.key)
+        for node in self.nodes:
+            node.configure("tls-cert-file", site.cert)
+            with context.wrap_socket(socket.socket(), server_hostname=node.host) as connection:
+                connection.connect((node.host, node.port))
+                require(connection.getpeercert(True) == issued, f"{node} has the old certificate")
+
+    @task("backup", "persistence")
+    def back_up_and_restore(self) -> None:
+        """Takes a backup under load, and restores it into a new server with as much memory."""
+        site, primary = self.site, self.primary()
+        site.tsubame("backup create", "nightly", "--from", primary.address, expect="Created")
+        site.tsubame("backup verify", "nightly", expect="Verified", tls=False)
+        target = Node(site, {"maxmemory": self.settings["maxmemory"] * self.SHARDS}).start()
+        self.wait_until_ready(target)
+        site.tsubame("backup restore", "nightly", "--to", target.address, expect="Restored")
+        self.verify_catalog(self.endpoint_at("server", [target.port]))
+        indexes = sorted(target.client.execute_command("FT._LIST"))
+        require(indexes == ["cities", "documents"], f"the backup has the indexes {indexes}")
+        target.discard()
+        shutil.rmtree(site.directory / "nightly")
+        self.rewrite_aof(primary)
+
+    @task("backup", errors=("^BusyLoadingError",))
+    def undo_flushall(self) -> None:
+        """Restores the continuous backup. The applications then expect all of their writes."""
+        site = self.site
+        with self.fleet.stopped(self.endpoint):
+            # As in the guide. A restore may lack the writes of the last 100 ms.
+            time.sleep(1)
+            before = datetime.now(timezone.utc)
+            for node in self.primaries():
+                node.cli("flushall")
+            for node in self.primaries():
+                site.wait(f"{node} has uploaded that time", lambda: (
+                    time.time() - node.info("backup")["backup_lag_seconds"] > before.timestamp() + 1))
+            site.tsubame("backup list", self.backups, expect="can be restored", tls=False)
+            site.tsubame("backup restore", self.backups, "--to", self.primary().address,
+                         "--at", int(before.timestamp() * 1000), expect="Restored")
+
+    @task()
+    def run_undisturbed(self, until: float) -> None:
+        """Watches for leaks, which the restarts of the other tasks would hide."""
+        samples: list[list[dict]] = []
+        while len(samples) < 9 or time.monotonic() < until:
+            self.fleet.work(3 if self.site.options.small else 50)
+            samples.append([node.info("memory") for node in self.nodes])
+        limit = self.settings["maxmemory"]
+        for node, infos in zip(self.nodes, zip(*samples)):
+            for field, tolerance in (("used_memory", max(limit / 100, 1 << 19)),
+                                     ("used_memory_rss", max(limit / 20, 4 << 20))):
+                # The backlog of a restarted node grows up to its limit.
+                series = [info[field] - info["mem_replication_backlog"] for info in infos]
+                summary = f"{field} of {node}: {series[::len(series) // 9]}"
+                self.site.log(summary)
+                require(not keeps_growing(series, tolerance), f"memory keeps growing; {summary}")
+
+
+def counted_memory(info: dict) -> int:
+    return info["used_memory"] - info["mem_not_counted_for_evict"]

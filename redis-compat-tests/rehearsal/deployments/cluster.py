@@ -1,0 +1,166 @@
+"""A cluster of three shards with asynchronous replication.
+
+Only a killed primary loses acknowledged writes, and only those that its replica has not received.
+"""
+
+import time
+
+from ..applications import Endpoint, Search
+from ..model import CLUSTER_DOWN, DEMOTED, DISCONNECTED, DISK_FULL, TRY_AGAIN
+from ..site import Node
+from .base import Deployment, task
+
+SETTINGS = {"cluster-enabled": "yes", "tls-cluster": "yes", "cluster-node-timeout": 5000}
+FAILOVER = (DISCONNECTED, DEMOTED, TRY_AGAIN, CLUSTER_DOWN)
+UNREACHABLE = "Cluster cannot be connected|None of startup nodes is available"
+
+
+class Cluster(Deployment):
+    SHARDS = 3
+    TASKS = [*Deployment.TASKS, ["fail_over"], ["add_shard", "remove_shard"]]
+
+    def endpoint(self) -> Endpoint:
+        return self.endpoint_at("cluster", [node.port for node in self.nodes])
+
+    def start_redis(self) -> None:
+        self.settings |= SETTINGS
+        self.nodes = [self.new_redis(**SETTINGS) for _ in range(self.SHARDS)]
+        self.site.redis_cli("--cluster create", *(node.address for node in self.nodes),
+                            "--cluster-yes", expect="All 16384 slots covered")
+        self.wait_for_agreement()
+
+    def settle(self) -> None:
+        super().settle()
+        if not self.nodes[0].is_redis:
+            self.wait_until_healthy()
+
+    def wait_for_agreement(self) -> None:
+        """Waits until every node knows the role of every other node."""
+        def agrees(node: Node) -> bool:
+            view = node.client.cluster("nodes").values()
+            return (len(view) == len(self.nodes)
+                    and sum("slave" in it["flags"] for it in view) == len(view) - self.SHARDS
+                    and node.client.cluster("info")["cluster_state"] == "ok")
+
+        self.site.wait("the nodes agree", lambda: all(map(agrees, self.nodes)))
+
+    def replica_of(self, primary: Node) -> Node:
+        return next(node for node in self.nodes
+                    if node.info("replication").get("master_port") == primary.port)
+
+    def attach(self, replicas: list[Node], primaries: list[Node]) -> None:
+        for replica, primary in zip(replicas, primaries, strict=True):
+            self.site.wait(f"{replica} has been added", lambda: "added correctly" in self.site.redis_cli(
+                "--cluster add-node", replica.address, primary.address, "--cluster-slave",
+                "--cluster-master-id", primary.client.cluster("myid"), expect=None), 0.5)
+        self.nodes += replicas
+        for replica in replicas:
+            replica.wait_for(master_link_status="up")
+        self.wait_for_agreement()
+
+    def promote(self, replica: Node) -> None:
+        """As the guide says, repeats a failover that has not finished after five seconds."""
+        port = replica.info("replication")["master_port"]
+        next_attempt = 0.0
+
+        def is_promoted() -> bool:
+            nonlocal next_attempt
+            if not replica.is_primary() and time.monotonic() > next_attempt:
+                replica.cli("cluster failover", expect=None)
+                next_attempt = time.monotonic() + 5
+            return replica.is_primary()
+
+        self.site.wait(f"{replica} is promoted", is_promoted)
+        next(node for node in self.nodes if node.port == port).wait_for(role="slave")
+
+    def replace_by(self, new: list[Node]) -> None:
+        old = self.nodes.copy()
+        self.attach(new, self.primaries())
+        for node in new:
+            self.promote(node)
+        self.wait_for_agreement()
+        with self.fleet.stopped(lambda: self.endpoint_at("cluster", [node.port for node in new])):
+            pass
+        for node in old:
+            self.site.redis_cli("--cluster del-node", new[0].address, node.client.cluster("myid"))
+            self.retire(node)
+
+    @task("moving", "moving-tls", "cluster", errors=FAILOVER)
+    def migrate_from_redis(self) -> None:
+        self.check_source()
+        self.replace_by([self.new_node() for _ in range(self.SHARDS)])
+        replicas = [self.new_node() for _ in range(self.SHARDS)]
+        self.site.tsubame("cluster add-node", self.nodes[0].address,
+                          *(node.address for node in replicas), "--shards", 0, expect="6 node(s)")
+        self.nodes += replicas
+
+    @task("moving", errors=FAILOVER)
+    def migrate_to_redis(self) -> None:
+        self.fleet.remove(Search)
+        self.replace_by([self.new_redis(**SETTINGS) for _ in range(self.SHARDS)])
+
+    @task("upgrades", errors=(*FAILOVER, UNREACHABLE))
+    def restart(self) -> None:
+        for node in sorted(self.nodes, key=Node.is_primary, reverse=True):
+            node.shut_down()
+        for node in self.nodes:
+            node.start()
+
+    @task("upgrades", errors=FAILOVER)
+    def rolling_restart(self) -> None:
+        def restart(node: Node) -> None:
+            node.shut_down()
+            node.start().wait_for(master_link_status="up")
+
+        shards = {primary: self.replica_of(primary) for primary in self.primaries()}
+        for replica in shards.values():
+            restart(replica)
+        for primary, replica in shards.items():
+            self.promote(replica)
+            restart(primary)
+        self.site.redis_cli("--cluster check", self.nodes[0].address, expect="All 16384 slots")
+
+    @task("cluster", errors=(DEMOTED, TRY_AGAIN))
+    def fail_over(self) -> None:
+        old = self.primary()
+        self.site.tsubame("cluster failover", self.nodes[0].address, old.address, expect="Promote")
+        old.wait_for(role="slave")
+
+    @task("cluster", errors=FAILOVER)
+    def kill_primary(self) -> None:
+        node = self.primary()
+        replica = self.replica_of(node)
+        with self.fleet.promises.unreplicated.open():
+            offset = node.info("replication")["master_repl_offset"]
+            self.site.wait(f"{replica} has all earlier writes",
+                           lambda: replica.info("replication")["slave_repl_offset"] >= offset, 0.01)
+            node.kill()
+        self.require_unhealthy(f"{node} is down")
+        replica.wait_for(role="master")
+        self.fleet.verify()
+        node.start()
+
+    @task("persistence", errors=(DISK_FULL,))
+    def fill_disk(self) -> None:
+        node = self.primary()
+        with node.full_disk():
+            self.refuse_writes_on_full_disk(node)
+            self.require_unhealthy(f"{node} refuses writes")
+        node.wait_for(aof_last_write_status="ok")
+
+    @task("cluster", errors=(TRY_AGAIN,))
+    def add_shard(self) -> None:
+        new = [self.new_node(), self.new_node()]
+        self.site.tsubame("cluster add-node", self.nodes[0].address,
+                          *(node.address for node in new), expect="4 shard(s) and 8 node(s)")
+        self.nodes += new
+        self.site.tsubame("cluster rebalance", self.nodes[0].address, expect="Nothing to change")
+
+    @task("cluster", errors=(DISCONNECTED, TRY_AGAIN, CLUSTER_DOWN))
+    def remove_shard(self) -> None:
+        shard = self.nodes[-2:]
+        primary = next(filter(Node.is_primary, shard))
+        self.site.tsubame("cluster remove-node", self.nodes[0].address, primary.address, "--shard",
+                          expect="3 shard(s) and 6 node(s)")
+        for node in shard:
+            self.retire(node)
