@@ -7,9 +7,9 @@ import shlex
 import shutil
 import subprocess
 import tempfile
-import time
 from base64 import b64encode
 from contextlib import ExitStack, closing, contextmanager
+from datetime import datetime
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -68,7 +68,7 @@ class Site:
 
     def log(self, text: str) -> None:
         with (self.directory / "rehearsal.log").open("a") as log:
-            log.write(f"{time.strftime('%T')}.{int(time.time() % 1 * 1000):03} {text}\n")
+            log.write(f"{datetime.now().time().isoformat('milliseconds')} {text}\n")
 
     def check(self) -> None:
         for node in self.nodes:

@@ -9,4 +9,4 @@ from .web import Catalog, Limits, Locks, Pages, Sessions
 # Redis runs these too. It has no search module, so `Search` runs only between the migrations.
 PORTABLE = [Catalog, Pages, Sessions, Locks, Limits, Chat, Orders, Jobs]
 
-__all__ = ["PORTABLE", "Catalog", "Endpoint", "Fleet", "Search"]
+__all__ = ["PORTABLE", "Catalog", "Endpoint", "Fleet", "Jobs", "Search"]

@@ -135,6 +135,10 @@ class Fleet:
     def remove(self, kind: type) -> None:
         self.stop([self.applications.pop(kind)])
 
+    def restart(self, kind: type, endpoint: Endpoint) -> None:
+        self.stop([self.applications[kind]])
+        self.applications[kind].start(endpoint)
+
     def stop(self, applications) -> None:
         for application in applications:
             application.stopping.set()

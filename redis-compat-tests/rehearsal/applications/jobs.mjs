@@ -20,7 +20,10 @@ function connect({ kind, host, ports, name, password, tls: files }) {
   // BullMQ requires the last option.
   const options = { password, tls, maxRetriesPerRequest: null };
   const nodes = ports.map((port) => ({ host, port }));
-  if (kind === "cluster") return new Cluster(nodes, { redisOptions: options });
+  if (kind === "cluster") {
+    // The default of 1 s includes the TLS handshake. On a busy machine, Redis exceeds it too.
+    return new Cluster(nodes, { redisOptions: options, slotsRefreshTimeout: 10_000 });
+  }
   if (kind === "server") return new Redis({ ...nodes[0], ...options });
   const discovery = { name, sentinels: nodes, sentinelTLS: tls, enableTLSForSentinelMode: true };
   return new Redis({ ...discovery, ...options });

@@ -22,7 +22,7 @@ class Catalog(Application):
     """Data of all basic types that never changes. It takes most of the memory."""
 
     def set_up(self) -> None:
-        count = (3000 if self.small else 25_000) * self.fleet.shards
+        count = (1000 if self.small else 25_000) * self.fleet.shards
         self.records = self.corpus.catalog(self.random, count)
         self.keys = list(self.records)
         for keys in self.batches():

@@ -5,7 +5,7 @@ import shutil
 import socket
 import ssl
 import time
-from datetime import datetime, timezone
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import redis
@@ -67,6 +67,13 @@ class Deployment:
         primaries = self.primaries()
         require(len(primaries) == self.SHARDS, f"{len(primaries)} nodes claim to be a primary")
         return self.random.choice(primaries)
+
+    def shut_down(self) -> None:
+        """Stops the primaries first, because each waits until its replicas have all writes."""
+        primaries = self.primaries()
+        with ThreadPoolExecutor() as pool:
+            for nodes in primaries, [node for node in self.nodes if node not in primaries]:
+                list(pool.map(Node.shut_down, nodes))
 
     def retire(self, node: Node) -> None:
         node.shut_down()
@@ -229,15 +236,15 @@ class Deployment:
         with self.fleet.stopped(self.endpoint):
             # As in the guide. A restore may lack the writes of the last 100 ms.
             time.sleep(1)
-            before = datetime.now(timezone.utc)
+            before = time.time()
             for node in self.primaries():
                 node.cli("flushall")
             for node in self.primaries():
                 site.wait(f"{node} has uploaded that time", lambda: (
-                    time.time() - node.info("backup")["backup_lag_seconds"] > before.timestamp() + 1))
+                    time.time() - node.info("backup")["backup_lag_seconds"] > before + 1))
             site.tsubame("backup list", self.backups, expect="can be restored", tls=False)
             site.tsubame("backup restore", self.backups, "--to", self.primary().address,
-                         "--at", int(before.timestamp() * 1000), expect="Restored")
+                         "--at", int(before * 1000), expect="Restored")
 
     @task()
     def run_undisturbed(self, until: float) -> None:

@@ -5,7 +5,7 @@ Only a killed primary loses acknowledged writes, and only those that its replica
 
 import time
 
-from ..applications import Endpoint, Search
+from ..applications import Endpoint, Jobs, Search
 from ..model import CLUSTER_DOWN, DEMOTED, DISCONNECTED, DISK_FULL, TRY_AGAIN
 from ..site import Node
 from .base import Deployment, task
@@ -101,10 +101,12 @@ class Cluster(Deployment):
 
     @task("upgrades", errors=(*FAILOVER, UNREACHABLE))
     def restart(self) -> None:
-        for node in sorted(self.nodes, key=Node.is_primary, reverse=True):
-            node.shut_down()
+        self.shut_down()
         for node in self.nodes:
             node.start()
+        self.settle()
+        # A worker of BullMQ 6.7 may never reopen its blocking connection after all nodes were down.
+        self.fleet.restart(Jobs, self.endpoint())
 
     @task("upgrades", errors=FAILOVER)
     def rolling_restart(self) -> None:

@@ -58,10 +58,6 @@ class Group(Deployment):
         self.wait_for_successor(node)
         self.fleet.verify()
 
-    def shut_down(self) -> None:
-        for node in sorted(self.nodes, key=Node.is_primary, reverse=True):
-            node.shut_down()
-
     @task("replication-groups", "importing", "moving", "moving-tls")
     def migrate_from_redis(self) -> None:
         self.check_source()
