@@ -16,7 +16,8 @@ DISCONNECTED = (r"^(ConnectionError|TimeoutError|BusyLoadingError|MessageLost|Lo
                 r"|ECONNREFUSED|ECONNRESET|EPIPE|Connection is closed|socket disconnected|LOADING"
                 r"|max retries per request")
 DEMOTED = r"^ReadOnlyError|READONLY|UNBLOCKED"
-NO_PRIMARY = r"^(MasterNotFoundError|MasterDownError)|MASTERDOWN|NOREPLICAS"
+# ioredis reports the last one whenever it reaches the end of its list, even if none has failed.
+NO_PRIMARY = r"^Master(NotFound|Down)Error|MASTERDOWN|NOREPLICAS|All sentinels are unreachable"
 TRY_AGAIN = r"^TryAgainError|TTL exhausted"
 CLUSTER_DOWN = r"^ClusterDownError|CLUSTERDOWN|Too many Cluster redirections|refresh slots cache"
 DISK_FULL = r"MISCONF"

@@ -66,12 +66,13 @@ func commands(r redis.UniversalClient, p string) {
 	any("wrong arity", r.Do("GET", "a", "b"))
 
 	pipe := r.Pipeline()
-	for i := 0; i < 1000; i++ {
+	// In a cluster, this version sends COMMAND several times for each of these commands.
+	for i := 0; i < 50; i++ {
 		pipe.Set(fmt.Sprintf("p:%d", i%50), i, 0)
 		pipe.Get(fmt.Sprintf("p:%d", i%50))
 	}
 	answers, err := pipe.Exec()
-	say(p+" 1000 deep", fmt.Sprint(len(answers), answers[len(answers)-1]), err)
+	say(p+" 50 deep", fmt.Sprint(len(answers), answers[len(answers)-1]), err)
 	// In a cluster, this version routes at random. After a redirect it may read the replies of its own
 	// retransmission, with either server, so applications have to retry.
 	for try := 0; try < 10; try++ {

@@ -50,7 +50,7 @@ class Application:
         self.fleet, self.promises, self.corpus = fleet, fleet.promises, fleet.corpus
         self.small = fleet.site.options.small
         self.random = random.Random(f"{fleet.site.options.seed} {self.name}")
-        self.serial = self.requests = self.errors = 0
+        self.serial = self.requests = self.goal = self.errors = 0
         self.last_success, self.outage = None, 0.0
         self.is_set_up = False
         # The start of the last successful `verify`.
@@ -82,10 +82,11 @@ class Application:
             if self.stopping.wait(0.1):
                 return
         self.is_set_up = self.is_set_up or self.attempt(self.set_up)
-        while not self.stopping.wait(0.1 if self.small else 0.01):
+        while self.pause():
             start = time.time()
             self.serial += 1
             if not self.attempt(self.request):
+                self.stopping.wait(0.1)
                 continue
             self.requests += 1
             self.outage = max(self.outage, time.time() - (self.last_success or start))
@@ -93,6 +94,15 @@ class Application:
                 self.verified = start
             self.last_success = time.time()
         self.attempt(self.close)
+
+    def pause(self) -> bool:
+        """Limits the load, less so while the operator waits. Returns whether to continue."""
+        for _ in range(8 if self.small else 1):
+            if self.stopping.wait(0.04 if self.small else 0.01):
+                return False
+            if self.requests < self.goal or self.verified < self.fleet.checkpoint:
+                break
+        return True
 
     def attempt(self, action) -> bool:
         start = time.time()
@@ -135,10 +145,6 @@ class Fleet:
     def remove(self, kind: type) -> None:
         self.stop([self.applications.pop(kind)])
 
-    def restart(self, kind: type, endpoint: Endpoint) -> None:
-        self.stop([self.applications[kind]])
-        self.applications[kind].start(endpoint)
-
     def stop(self, applications) -> None:
         for application in applications:
             application.stopping.set()
@@ -153,12 +159,14 @@ class Fleet:
             application.thread.join(1)
 
     @contextmanager
-    def stopped(self, endpoint):
+    def stopped(self, endpoint, only: type = Application):
         """Stops the applications, and starts them with `endpoint()` after the block."""
-        self.stop(self)
+        applications = [application for application in self if isinstance(application, only)]
+        self.stop(applications)
         yield
-        for application in self:
-            application.start(endpoint())
+        configuration = endpoint()
+        for application in applications:
+            application.start(configuration)
 
     def verify(self) -> None:
         """Waits until every application has completed a new request and checked its results."""
@@ -168,9 +176,10 @@ class Fleet:
                            lambda: application.verified >= self.checkpoint, 0.02)
 
     def work(self, requests: int) -> None:
-        goals = {application: application.requests + requests for application in self}
+        for application in self:
+            application.goal = application.requests + requests
         self.site.wait(f"each application has completed {requests} requests",
-                       lambda: all(it.requests >= goal for it, goal in goals.items()))
+                       lambda: all(it.requests >= it.goal for it in self), 0.02)
 
     def take_outage(self) -> tuple[float, str, int]:
         """Returns the longest pause since the last call, its application, and the error count."""

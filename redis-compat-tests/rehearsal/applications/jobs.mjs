@@ -51,6 +51,6 @@ for await (const line of createInterface({ input: process.stdin })) {
   );
 }
 // A worker cannot finish its job on a demoted primary. Like a service manager, limit the wait.
-setTimeout(() => process.exit(0), 2000);
-await worker.close();
+setTimeout(() => process.exit(0), 1000);
+await worker?.close();
 process.exit(0);

@@ -37,15 +37,21 @@ class Jobs(Application):
         super().__init__(fleet)
         self.jobs: dict[str, Job] = {}
         self.unchecked: set[str] = set()
+        self.spare = self.launch()
 
-    def connect(self, endpoint: Endpoint) -> None:
+    def launch(self) -> subprocess.Popen:
         site = self.fleet.site
         with (site.directory / "bullmq.log").open("a") as log:
-            self.process = subprocess.Popen(
+            process = subprocess.Popen(
                 ["node", Path(__file__).with_suffix(".mjs")], text=True, bufsize=1,
                 cwd=run.default_cache() / "clients/bullmq",
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
-        site.stack.callback(self.process.kill)
+        site.stack.callback(process.kill)
+        return process
+
+    def connect(self, endpoint: Endpoint) -> None:
+        # The spare has loaded its modules, so that time does not count as an outage.
+        self.process, self.spare = self.spare, self.launch()
         self.started, self.replies = time.time(), queue.Queue()
         self.listener = threading.Thread(target=self.listen, daemon=True)
         self.listener.start()

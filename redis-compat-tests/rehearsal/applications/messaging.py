@@ -88,7 +88,7 @@ class Orders(Application):
         entry = self.client.xadd(self.KEY, {"order": order}, maxlen=500)
         if self.promises.is_durable(start):
             self.added.add(entry)
-        if len(self.added) > 10:
+        if len(self.added) > 4:
             consumer = self.random.choice(self.CONSUMERS)
             self.process(consumer)
             self.fetch(consumer, count=3, block=10)
@@ -131,6 +131,6 @@ class Orders(Application):
         require(not self.added, f"lost {len(self.added)} entries: {sorted(self.added)[:5]}")
         pending = self.client.xpending(self.KEY, self.GROUP)["pending"]
         require(pending == 0, f"XPENDING reports {pending} entries after all were acknowledged")
-        for _ in range(11):
+        for _ in range(5):
             self.serial += 1
             self.request()

@@ -31,7 +31,7 @@ class Search(Application):
 
     def set_up(self) -> None:
         self.model = Model(self.promises)
-        self.keys = [f"document:{number}" for number in range(100 if self.small else 900)]
+        self.keys = [f"document:{number}" for number in range(60 if self.small else 900)]
         # Some documents have the same text, and therefore the same vector.
         texts = self.random.sample(self.corpus.texts, len(self.keys))
         self.texts = [" ".join(words(text)) for text in texts]

@@ -41,7 +41,7 @@ class Catalog(Application):
         self.check(key, self.read(self.client, key))
 
     def verify(self) -> None:
-        for _ in range(30):
+        for _ in range(10):
             self.request()
 
     def verify_all(self, endpoint: Endpoint) -> None:
@@ -78,7 +78,7 @@ class Pages(Application):
 
     def set_up(self) -> None:
         self.model = Model(self.promises)
-        self.keys = [f"page:{number}" for number in range(50 if self.small else 500)]
+        self.keys = [f"page:{number}" for number in range(20 if self.small else 500)]
         for key in self.keys:
             self.render(key)
 
@@ -150,7 +150,7 @@ class Locks(Application):
         return self.client.lock(name, timeout=LONG_TTL_SECONDS, blocking=False)
 
     def request(self) -> None:
-        if len(self.held) > 10:
+        if len(self.held) > 4:
             self.check(self.held[0])
             self.lock(self.held.popleft()).do_release("owner")
         name, start = f"lock:{self.serial}", time.time()

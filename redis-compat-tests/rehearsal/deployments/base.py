@@ -71,9 +71,8 @@ class Deployment:
     def shut_down(self) -> None:
         """Stops the primaries first, because each waits until its replicas have all writes."""
         primaries = self.primaries()
-        with ThreadPoolExecutor() as pool:
-            for nodes in primaries, [node for node in self.nodes if node not in primaries]:
-                list(pool.map(Node.shut_down, nodes))
+        in_parallel(Node.shut_down, primaries)
+        in_parallel(Node.shut_down, [node for node in self.nodes if node not in primaries])
 
     def retire(self, node: Node) -> None:
         node.shut_down()
@@ -262,6 +261,11 @@ class Deployment:
                 summary = f"{field} of {node}: {series[::len(series) // 9]}"
                 self.site.log(summary)
                 require(not keeps_growing(series, tolerance), f"memory keeps growing; {summary}")
+
+
+def in_parallel(action, nodes: list[Node]) -> None:
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(action, nodes))
 
 
 def counted_memory(info: dict) -> int:

@@ -8,11 +8,11 @@ import time
 from ..applications import Endpoint, Jobs, Search
 from ..model import CLUSTER_DOWN, DEMOTED, DISCONNECTED, DISK_FULL, TRY_AGAIN
 from ..site import Node
-from .base import Deployment, task
+from .base import Deployment, in_parallel, task
 
 SETTINGS = {"cluster-enabled": "yes", "tls-cluster": "yes", "cluster-node-timeout": 5000}
 FAILOVER = (DISCONNECTED, DEMOTED, TRY_AGAIN, CLUSTER_DOWN)
-UNREACHABLE = "Cluster cannot be connected|None of startup nodes is available"
+UNREACHABLE = "Cluster cannot be connected"
 
 
 class Cluster(Deployment):
@@ -83,7 +83,7 @@ class Cluster(Deployment):
             pass
         for node in old:
             self.site.redis_cli("--cluster del-node", new[0].address, node.client.cluster("myid"))
-            self.retire(node)
+        in_parallel(self.retire, old)
 
     @task("moving", "moving-tls", "cluster", errors=FAILOVER)
     def migrate_from_redis(self) -> None:
@@ -101,12 +101,11 @@ class Cluster(Deployment):
 
     @task("upgrades", errors=(*FAILOVER, UNREACHABLE))
     def restart(self) -> None:
-        self.shut_down()
-        for node in self.nodes:
-            node.start()
-        self.settle()
-        # A worker of BullMQ 6.7 may never reopen its blocking connection after all nodes were down.
-        self.fleet.restart(Jobs, self.endpoint())
+        # BullMQ 6.7 can close its blocking connection for good while all nodes are down.
+        with self.fleet.stopped(self.endpoint, only=Jobs):
+            self.shut_down()
+            in_parallel(Node.start, self.nodes)
+            self.settle()
 
     @task("upgrades", errors=FAILOVER)
     def rolling_restart(self) -> None:
@@ -164,5 +163,4 @@ class Cluster(Deployment):
         primary = next(filter(Node.is_primary, shard))
         self.site.tsubame("cluster remove-node", self.nodes[0].address, primary.address, "--shard",
                           expect="3 shard(s) and 6 node(s)")
-        for node in shard:
-            self.retire(node)
+        in_parallel(self.retire, shard)

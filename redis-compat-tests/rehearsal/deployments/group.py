@@ -10,7 +10,7 @@ from ..applications import Endpoint, Search
 from ..applications.base import GROUP
 from ..model import DEMOTED, DISCONNECTED, NO_PRIMARY
 from ..site import Node
-from .base import Deployment, task
+from .base import Deployment, in_parallel, task
 
 FAILOVER = (DISCONNECTED, DEMOTED, NO_PRIMARY)
 
@@ -97,11 +97,10 @@ class Group(Deployment):
             self.nodes = [new.start()]
             new.wait_for(loading=0)
 
-    @task("upgrades", errors=(*FAILOVER, "All sentinels are unreachable"))
+    @task("upgrades", errors=FAILOVER)
     def restart(self) -> None:
         self.shut_down()
-        for node in self.nodes:
-            node.start()
+        in_parallel(Node.start, self.nodes)
 
     @task("strong-consistency", errors=FAILOVER)
     def rolling_restart(self) -> None:
