@@ -10,12 +10,16 @@ from itertools import islice
 from compare import records
 
 DIMENSIONS = 32
+# The keys of a shard, by default and with --small. Images fill the memory with little CPU time.
+CATALOG_KEYS = {"city": (10_000, 150), "api": (8000, 150), "article": (4000, 150),
+                "image": (150, 100), "log": (200, 4), "names": (200, 4), "rank": (200, 4)}
 
 
 class Corpus:
     def __init__(self, small: bool):
-        self.cities = records.cities()[::10 if small else 1]
-        shapes = (shape for _, shape in records.api_shapes(10 if small else 1))
+        self.small = small
+        self.cities = records.cities()[::10]
+        shapes = (shape for _, shape in records.api_shapes(20 if small else 2))
         self.shapes = list(islice((it for it in shapes if "documentation" in it), 50_000))
         self.texts = [text for text in map(records.plain_text, self.shapes) if keywords(text)]
 
@@ -24,11 +28,11 @@ class Corpus:
         paragraphs = rng.choices(self.texts, k=min(int(2 * rng.paretovariate(1)), 300))
         return "".join(f"<p>{text}</p>\n" for text in paragraphs)
 
-    def catalog(self, rng: random.Random, count: int) -> dict[str, tuple[str, object]]:
-        """Returns `count` keys, each with its type and value."""
-        kinds = {"city": 40, "api": 30, "article": 10, "image": 17, "log": 1, "names": 1, "rank": 1}
+    def catalog(self, rng: random.Random, shards: int) -> dict[str, tuple[str, object]]:
+        """Returns keys, each with its type and value."""
         return {f"{kind}:{number}": self.record(kind, rng)
-                for number, kind in enumerate(rng.choices(list(kinds), kinds.values(), k=count))}
+                for kind, (full, small) in CATALOG_KEYS.items()
+                for number in range(shards * (small if self.small else full))}
 
     def record(self, kind: str, rng: random.Random) -> tuple[str, object]:
         if kind == "city":
@@ -40,7 +44,7 @@ class Corpus:
             return "string", self.page(rng).encode()
         if kind == "image":
             # Like an image, this value cannot be compressed.
-            return "string", rng.randbytes(rng.randrange(500, 20_000))
+            return "string", rng.randbytes(rng.randrange(500, 200_000))
         length = rng.choice([5, 50, 300])
         if kind == "log":
             return "list", [text.encode() for text in rng.choices(self.texts, k=length)]

@@ -14,7 +14,7 @@ from . import require
 # The errors that a task can explain, as the libraries report them.
 DISCONNECTED = (r"^(ConnectionError|TimeoutError|BusyLoadingError|MessageLost|LockNotOwnedError)"
                 r"|ECONNREFUSED|ECONNRESET|EPIPE|Connection is closed|socket disconnected|LOADING"
-                r"|max retries per request")
+                r"|ALERT_DECODE_ERROR")
 DEMOTED = r"^ReadOnlyError|READONLY|UNBLOCKED"
 # ioredis reports the last one whenever it reaches the end of its list, even if none has failed.
 NO_PRIMARY = r"^Master(NotFound|Down)Error|MASTERDOWN|NOREPLICAS|All sentinels are unreachable"

@@ -39,7 +39,7 @@ class Endpoint:
 
     def sentinel_options(self) -> dict:
         """Returns the options of docs/replication-groups.md."""
-        return {"socket_timeout": 1, "retry": None, **self.tls}
+        return {"socket_timeout": 1, **self.tls}
 
 
 class Application:

@@ -11,7 +11,8 @@ const { Queue, Worker } = require("bullmq");
 const { Cluster, Redis } = require("ioredis");
 
 const say = (...line) => console.log(JSON.stringify(line));
-const report = (error) => say("error", `${error.code ?? ""} ${error}`);
+// Closing a worker aborts its connections, which can cause errors.
+const report = (error) => worker?.closing || say("error", `${error.code ?? ""} ${error}`);
 
 function connect({ kind, host, ports, name, password, tls: files }) {
   const paths = [files.ssl_ca_certs, files.ssl_certfile, files.ssl_keyfile];

@@ -22,9 +22,8 @@ class Catalog(Application):
     """Data of all basic types that never changes. It takes most of the memory."""
 
     def set_up(self) -> None:
-        count = (1000 if self.small else 25_000) * self.fleet.shards
-        self.records = self.corpus.catalog(self.random, count)
-        self.keys = list(self.records)
+        self.records = self.corpus.catalog(self.random, self.fleet.shards)
+        self.keys = self.random.sample(list(self.records), len(self.records))
         for keys in self.batches():
             pipeline = self.client.pipeline(transaction=False)
             for key in keys:

@@ -42,7 +42,7 @@ class Deployment:
         self.backups = site.directory / "backups"
         site.stack.callback(shutil.rmtree, self.backups, ignore_errors=True)
         # The settings of each new Tsubame node. `limit_memory` lowers the limit.
-        self.settings = {"maxmemory": (32 if site.options.small else 200) << 20,
+        self.settings = {"maxmemory": (40 if site.options.small else 100) << 20,
                          "maxmemory-policy": "volatile-lru", "backup-url": f"file://{self.backups}"}
 
     def endpoint(self) -> Endpoint:
