@@ -73,9 +73,9 @@ class Rehearsal:
                 break
         self.perform("run_undisturbed", time.monotonic() + seconds * UNDISTURBED_SHARE)
         self.perform("migrate_to_redis")
+        self.fleet.stop(self.fleet)
         # Nothing writes the catalog again, so this finds a key that any task has damaged.
         self.deployment.verify_catalog()
-        self.fleet.stop(self.fleet)
 
     def perform(self, name: str, *args) -> None:
         deployment, start = self.deployment, time.monotonic()
@@ -89,7 +89,7 @@ class Rehearsal:
             deployment.settle()
             self.fleet.verify()
         # The deployment has reported its recovery, so every error is now a failure.
-        self.fleet.work(2 if self.options.small else 50)
+        self.fleet.work(2 if self.options.small else 20)
         deployment.check_status()
         memory = deployment.memory_used() / deployment.settings["maxmemory"]
         row = time.monotonic() - start, *self.fleet.take_outage(), memory

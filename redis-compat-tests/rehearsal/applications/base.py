@@ -98,7 +98,7 @@ class Application:
     def pause(self) -> bool:
         """Limits the load, less so while the operator waits. Returns whether to continue."""
         for _ in range(8 if self.small else 1):
-            if self.stopping.wait(0.04 if self.small else 0.01):
+            if self.stopping.wait(0.04 if self.small else 0.02):
                 return False
             if self.requests < self.goal or self.verified < self.fleet.checkpoint:
                 break

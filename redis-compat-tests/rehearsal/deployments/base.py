@@ -9,13 +9,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import redis
+from topology import TopologyError
 
-from .. import require
+from .. import Failure, require
 from ..applications import PORTABLE, Catalog, Endpoint, Fleet, Search
 from ..model import keeps_growing
 from ..site import Node, Site
 
 MEMORY_SHARE = 0.8
+WARM_UP_SECONDS = 30
 
 
 def task(*guides: str, errors: tuple[str, ...] = ()):
@@ -96,7 +98,10 @@ class Deployment:
                         expect=None)
 
     def wait_until_healthy(self) -> None:
-        self.site.wait("the status is healthy", lambda: "is healthy" in self.status(), 0.3)
+        try:
+            self.site.wait("the status is healthy", lambda: "is healthy" in self.status(), 0.3)
+        except TopologyError as timeout:
+            raise Failure(f"{timeout}:\n{self.status()}") from None
 
     def require_unhealthy(self, cause: str) -> None:
         status = self.status()
@@ -151,6 +156,8 @@ class Deployment:
     @task("moving")
     def start_on_redis(self) -> None:
         self.start_redis()
+        self.fleet.add([Catalog], self.endpoint())
+        self.fleet.verify()
         self.fleet.add(PORTABLE, self.endpoint())
 
     @task("search", errors=("^BusyLoadingError",))
@@ -248,6 +255,12 @@ class Deployment:
     @task()
     def run_undisturbed(self, until: float) -> None:
         """Watches for leaks, which the restarts of the other tasks would hide."""
+        # Buffers grow for a while after a restart, so a few seconds of growth prove nothing.
+        deadline = time.monotonic() + WARM_UP_SECONDS
+        while growth := self.find_growth(until):
+            require(time.monotonic() < deadline, f"memory keeps growing; {growth}")
+
+    def find_growth(self, until: float) -> str | None:
         samples: list[list[dict]] = []
         while len(samples) < 9 or time.monotonic() < until:
             self.fleet.work(3 if self.site.options.small else 50)
@@ -260,7 +273,9 @@ class Deployment:
                 series = [info[field] - info["mem_replication_backlog"] for info in infos]
                 summary = f"{field} of {node}: {series[::len(series) // 9]}"
                 self.site.log(summary)
-                require(not keeps_growing(series, tolerance), f"memory keeps growing; {summary}")
+                if keeps_growing(series, tolerance):
+                    return summary
+        return None
 
 
 def in_parallel(action, nodes: list[Node]) -> None:

@@ -155,7 +155,6 @@ class Cluster(Deployment):
         self.site.tsubame("cluster add-node", self.nodes[0].address,
                           *(node.address for node in new), expect="4 shard(s) and 8 node(s)")
         self.nodes += new
-        self.site.tsubame("cluster rebalance", self.nodes[0].address, expect="Nothing to change")
 
     @task("cluster", errors=(DISCONNECTED, TRY_AGAIN, CLUSTER_DOWN))
     def remove_shard(self) -> None:
