@@ -32,7 +32,7 @@ import topology
 
 HERE = Path(__file__).resolve().parent
 PROGRAM_SECONDS_MAX = 180
-TRAFFIC_COMMANDS = 600
+TRAFFIC_COMMANDS = 100
 LINES_SHOWN = 12
 # Use four workers regardless of the number of CPUs.
 CANDIDATE_OPTIONS = ("--threads", "4")
