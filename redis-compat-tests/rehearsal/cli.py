@@ -85,7 +85,10 @@ def prepare(options: argparse.Namespace, results: run.Results) -> None:
 
 def can_mount() -> bool:
     probe = [*UNSHARE, "mount", "-t", "tmpfs", "tmpfs", tempfile.gettempdir()]
-    return bool(shutil.which("unshare")) and not subprocess.run(probe, capture_output=True).returncode
+    try:
+        return subprocess.run(probe, capture_output=True).returncode == 0
+    except OSError:
+        return False
 
 
 def rehearse(options: argparse.Namespace, results: run.Results) -> None:

@@ -1,5 +1,6 @@
 """Orders the tasks of one deployment, checks it after each, and prints the report."""
 
+import random
 import re
 import shutil
 import time
@@ -51,7 +52,8 @@ class Rehearsal:
         else:
             requests = sum(application.requests for application in self.fleet)
             limit = self.deployment.settings["maxmemory"] >> 20
-            self.results.report("ok", f"{self.name}: {requests} requests, maxmemory {limit} MB", seconds)
+            title = f"{self.name}: {requests} requests, maxmemory {limit} MB"
+            self.results.report("ok", title, seconds)
             shutil.rmtree(self.site.directory)
 
     def perform_all(self) -> None:
@@ -63,10 +65,11 @@ class Rehearsal:
             groups.remove(["fill_disk"])
             self.results.report("skipped", f"{self.name}: fill disk",
                                 reason="unshare cannot create a mount namespace")
+        order = random.Random(f"{self.options.seed} {self.name}")
         seconds = 60 * self.options.minutes
         end = time.monotonic() + seconds * (1 - UNDISTURBED_SHARE)
         while groups:
-            self.deployment.random.shuffle(groups)
+            order.shuffle(groups)
             for name in sum(groups, []):
                 self.perform(name)
             if time.monotonic() >= end:

@@ -49,9 +49,9 @@ class Site:
         os.environ["SSL_CERT_FILE"] = self.ca
 
     def issue_certificate(self) -> None:
-        self.run(*"openssl req -x509 -key node.key -CA ca.crt -CAkey ca.key -days 30 -subj /CN=node "
-                  f"-addext subjectAltName=DNS:localhost,IP:{HOST} -addext basicConstraints=CA:FALSE "
-                  "-out new.crt".split())
+        self.run(*"openssl req -x509 -key node.key -CA ca.crt -CAkey ca.key -days 30 "
+                  f"-subj /CN=node -addext subjectAltName=DNS:localhost,IP:{HOST} "
+                  "-addext basicConstraints=CA:FALSE -out new.crt".split())
         (self.directory / "new.crt").replace(self.cert)
 
     def tls_options(self) -> dict:
@@ -73,7 +73,7 @@ class Site:
     def check(self) -> None:
         for node in self.nodes:
             if node.must_run and node.has_exited():
-                raise Failure(f"{node} exited with status {node.process.returncode}:\n{node.tail(8)}")
+                raise Failure(f"{node} exited with status {node.process.returncode}")
         if self.failures:
             raise Failure(self.failures[0])
 
@@ -157,7 +157,7 @@ class Node(topology.Server):
             retry=Retry(NoBackoff(), 1), **self.site.tls_options())
 
     def start(self) -> "Node":
-        self.file.write_text("".join(f'{name} "{value}"\n' for name, value in self.settings.items()))
+        self.file.write_text("".join(f'{key} "{value}"\n' for key, value in self.settings.items()))
         super().start()
         return self
 
@@ -225,8 +225,8 @@ class Node(topology.Server):
     def check_evictions(self) -> None:
         info = self.info()
         require(not info["evicted_keys"] and not info["evicted_clients"],
-                f"{self} evicted {info['evicted_keys']} keys and {info['evicted_clients']} clients, "
-                f"and now uses {info['used_memory']} of {info['maxmemory']} bytes")
+                f"{self} evicted {info['evicted_keys']} keys and {info['evicted_clients']} "
+                f"clients, and now uses {info['used_memory']} of {info['maxmemory']} bytes")
 
     @contextmanager
     def full_disk(self):

@@ -43,7 +43,7 @@ class Endpoint:
 
 
 class Application:
-    """A subclass raises `Failure` for a wrong result. The current task must explain other errors."""
+    """A subclass raises `Failure` for a wrong result. A task must explain other errors."""
 
     def __init__(self, fleet: "Fleet"):
         self.name = type(self).__name__.lower()

@@ -83,7 +83,8 @@ class Orders(Application):
         self.added, self.delivered, self.acknowledged, self.seen = set(), set(), set(), set()
 
     def request(self) -> None:
-        order, start = Message(f"{self.serial} {self.random.choice(self.corpus.texts)}"), time.time()
+        start = time.time()
+        order = Message(f"{self.serial} {self.random.choice(self.corpus.texts)}")
         self.orders[order] = order
         entry = self.client.xadd(self.KEY, {"order": order}, maxlen=500)
         if self.promises.is_durable(start):

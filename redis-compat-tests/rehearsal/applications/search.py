@@ -90,7 +90,7 @@ class Search(Application):
         for (name, document), distance in zip(found.items(), distances):
             require(document.body in self.model.possible(name, start), f"KNN finds an old {name}")
             exact = 1 - sum(a * b for a, b in zip(embed(text), embed(document.body)))
-            require(abs(distance - exact) < 1e-4, f"{name} has the distance {distance}, not {exact}")
+            require(abs(distance - exact) < 1e-4, f"{name} has distance {distance}, not {exact}")
         if self.model.possible(key, start) == [text]:
             self.lookups += 1
             self.misses += distances[0] > 1e-4

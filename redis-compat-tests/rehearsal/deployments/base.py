@@ -34,8 +34,8 @@ class Deployment:
 
     SHARDS = 1
     # Each round shuffles these lists. The tasks within a list depend on each other.
-    TASKS = [["rotate_password"], ["rotate_certificate"], ["back_up_and_restore"], ["undo_flushall"],
-             ["kill_primary"], ["fill_disk"], ["restart"], ["rolling_restart"]]
+    TASKS = [["rotate_password"], ["rotate_certificate"], ["back_up_and_restore"],
+             ["undo_flushall"], ["kill_primary"], ["fill_disk"], ["restart"], ["rolling_restart"]]
 
     def __init__(self, site: Site, fleet: Fleet):
         self.site, self.fleet = site, fleet
@@ -57,7 +57,8 @@ class Deployment:
         return Node(self.site, {**self.settings, "primaryauth": self.site.password}).start()
 
     def new_redis(self, **settings) -> Node:
-        return Node(self.site, {"masterauth": self.site.password, **settings}, is_redis=True).start()
+        settings["masterauth"] = self.site.password
+        return Node(self.site, settings, is_redis=True).start()
 
     def start_redis(self) -> None:
         self.nodes = [self.new_redis()]
@@ -121,7 +122,7 @@ class Deployment:
             node.check_evictions()
             require(node.probe("/health"), f"/health fails on {node}")
             is_primary = node.is_primary()
-            require(node.probe("/primary") == is_primary, f"/primary contradicts the role of {node}")
+            require(node.probe("/primary") == is_primary, f"/primary is wrong on {node}")
             if is_primary:
                 node.wait_for(aof_last_write_status="ok", backup_status="streaming")
             else:

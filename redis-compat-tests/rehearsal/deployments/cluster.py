@@ -50,9 +50,10 @@ class Cluster(Deployment):
 
     def attach(self, replicas: list[Node], primaries: list[Node]) -> None:
         for replica, primary in zip(replicas, primaries, strict=True):
-            self.site.wait(f"{replica} has been added", lambda: "added correctly" in self.site.redis_cli(
-                "--cluster add-node", replica.address, primary.address, "--cluster-slave",
-                "--cluster-master-id", primary.client.cluster("myid"), expect=None), 0.5)
+            add = ["--cluster add-node", replica.address, primary.address, "--cluster-slave",
+                   "--cluster-master-id", primary.client.cluster("myid")]
+            self.site.wait(f"{replica} has been added",
+                           lambda: "added correctly" in self.site.redis_cli(*add, expect=None), 0.5)
         self.nodes += replicas
         for replica in replicas:
             replica.wait_for(master_link_status="up")

@@ -51,7 +51,7 @@ class Group(Deployment):
 
     def wait_for_successor(self, old: Node) -> None:
         self.site.wait(f"{old} is replaced",
-                       lambda: any(node.probe("/primary") for node in self.nodes if node is not old))
+                       lambda: any(it.probe("/primary") for it in self.nodes if it is not old))
 
     def survive_without(self, node: Node) -> None:
         self.require_unhealthy(f"{node} is down")
@@ -137,7 +137,8 @@ class Group(Deployment):
     @task("replication-groups")
     def add_member(self) -> None:
         self.nodes.append(node := self.new_node())
-        self.site.tsubame("cluster add-node", self.nodes[0].address, node.address, expect="4 node(s)")
+        self.site.tsubame("cluster add-node", self.nodes[0].address, node.address,
+                          expect="4 node(s)")
         self.list_members()
 
     @task("replication-groups", errors=FAILOVER)
