@@ -14,7 +14,10 @@ from . import require
 # The errors that a task can explain, as the libraries report them.
 DISCONNECTED = (r"^(ConnectionError|TimeoutError|BusyLoadingError|MessageLost|LockNotOwnedError)"
                 r"|ECONNREFUSED|ECONNRESET|EPIPE|Connection is closed|socket disconnected|LOADING"
-                r"|ALERT_DECODE_ERROR")
+                r"|ALERT_DECODE_ERROR"
+                # ioredis repeats a request whose reply was lost, and the job is already finished.
+                # If the lock was lost instead, the attempt runs twice, which jobs.py detects.
+                r"|Missing (lock|key) for job \S+ moveToFinished")
 DEMOTED = r"^ReadOnlyError|READONLY|UNBLOCKED"
 # ioredis reports the last one whenever it reaches the end of its list, even if none has failed.
 NO_PRIMARY = r"^Master(NotFound|Down)Error|MASTERDOWN|NOREPLICAS|All sentinels are unreachable"
