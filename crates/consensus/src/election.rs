@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tsubame_cluster::{NodeId, TermStart};
 
-use crate::health::Health;
+use crate::health::{Fault, Health};
 use crate::message::Status;
 use crate::metadata::{Member, Shard, Update};
 
@@ -84,7 +84,8 @@ impl Election {
             let (term, observed_ms, linked_ms) = (record.term, now_ms, now_ms);
             *self = Self { term, observed_ms, linked_ms, ..Self::default() };
         }
-        if cx.is_linked || !cx.is_needed_by_primary() {
+        // Replicas could not connect to this node either if its own client port fails.
+        if cx.is_linked || !cx.is_needed_by_primary() || own.fault == Some(Fault::ClientPort) {
             self.linked_ms = now_ms;
         }
         self.is_suspecting = self.has_primary_failed(cx);
