@@ -154,6 +154,11 @@ fn spublish(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> CommandResult {
     let server = cx.server;
     let (channel, payload) = (args.at(1), args.at(2));
+    if cx.ks.effects.log.is_loading {
+        // The AOF has the messages that were logged for replicas. They have been delivered before.
+        cx.reply.len_int(0);
+        return Ok(());
+    }
     // In cluster mode, the bus delivers the message to the replicas instead of the log.
     if cx.ks.effects.log.logs_messages && server.cluster.is_none() {
         cx.ks.effects.log.mark_dirty();

@@ -740,3 +740,17 @@ fn reloading_does_not_log_keyspace_wide_commands_again() {
         assert_eq!(call(client, "EXISTS a"), ":1", "{line}");
     }
 }
+
+/// Regression test: a subscriber that reconnected during a restart received old messages again.
+#[test]
+fn loading_does_not_publish_logged_messages() {
+    let server = start(&["--appendonly", "yes"]);
+    let (mut client, mut subscriber) = (server.client(), server.client());
+    call(&mut subscriber, "SUBSCRIBE news");
+    assert_replies(&mut client, &[("DEBUG REPLICATE PUBLISH news old", "+OK")]);
+    assert_replies(&mut client, &[("DEBUG LOADAOF", "+OK"), ("PUBLISH news latest", ":1")]);
+    let file = fs::read(server.dir().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
+    assert!(String::from_utf8_lossy(&file).contains("old"));
+    let first = subscriber.read().unwrap().to_string();
+    assert!(first.contains("latest"), "{first}");
+}
