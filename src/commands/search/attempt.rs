@@ -334,6 +334,10 @@ impl<'a> Attempt<'a> {
     ) -> Result<Option<Arc<Index>>, CommandError> {
         // A new node learns the definitions when it first needs them.
         if self.can_ask_others() && self.server.search.catalog().get(name).is_none() {
+            // A removed node cannot know the index. This error makes a client look for another node.
+            if self.server.sharding().is_some_and(|it| !it.map().has_assigned_slots()) {
+                return Err(CommandError::ClusterDown("The cluster is down"));
+            }
             self.sync()?;
             // A replica must wait for its primary instead.
             if self.server.replication.is_replica()

@@ -665,3 +665,11 @@ fn cursors_and_deep_pages_read_only_their_own_documents() {
         assert_eq!(found, Vec::from_iter((0..1398).chain([1399])));
     }
 }
+
+#[test]
+fn node_outside_a_cluster_does_not_deny_that_an_index_exists() {
+    let node = crate::support::Server::start(&["--cluster-enabled", "yes"]);
+    for command in [&["FT.SEARCH", "i", "*"][..], &["FT.INFO", "i"]] {
+        assert_eq!(node.client().call(command).to_string(), "-CLUSTERDOWN The cluster is down");
+    }
+}
