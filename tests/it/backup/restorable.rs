@@ -74,10 +74,17 @@ fn restore_reads_each_key_back() {
         let config = format!("rename-command {command} \"\"\nrename-command {other} {command}");
         let target = Server::start_with_file(&config);
         let report = storage.run(&restore(&target));
-        assert_eq!(report["error"], format!("{count} of the 3 restored key(s) differ"));
+        assert_eq!(
+            report["error"],
+            format!("{count} of the 3 restored key(s) differ or are unverified")
+        );
         assert!(report["warnings"].to_string().contains(key), "{report:#}");
         assert_eq!(call(&mut target.client(), "DBSIZE"), ":3");
     }
+    let target =
+        Server::start_with_file("rename-command DUMP-DIGEST \"\"\nrename-command HGET DUMP-DIGEST");
+    storage.fail(&restore(&target), "unverified");
+    assert_eq!(call(&mut target.client(), "DBSIZE"), ":3");
     let target = start_target();
     ok(&target, "ACL SETUSER default -dump");
     storage.fail(&restore(&target), "NOPERM");

@@ -51,7 +51,9 @@ pub(super) async fn run(
         Error::Other(format!("{}. {advice}", error.to_string().trim_end_matches('.')))
     })?;
     if different > 0 {
-        return Err(Error::Other(format!("{different} of the {keys} restored key(s) differ")));
+        return Err(Error::Other(format!(
+            "{different} of the {keys} restored key(s) differ or are unverified"
+        )));
     }
     report.say(&format!("Restored {keys} key(s) to {}.", args.to));
     Ok(())

@@ -152,8 +152,18 @@ impl Target {
             present.extend(others.into_iter().map(|(key, _)| key));
         }
         self.write(source, &absent, &present).await?;
+        let different = match self.find_different(&present, Purpose::AfterWrite).await {
+            // The digest of a huge value can time out, which must not keep other keys in a backup.
+            Err(error) if source.is_none() => {
+                let names = present.iter().map(|(name, _)| name.escape_ascii());
+                return Ok(names
+                    .map(|it| format!("the key \"{it}\" is unverified: {error}"))
+                    .collect());
+            }
+            result => result?,
+        };
         let mut problems = Vec::new();
-        for (name, dump) in self.find_different(&present, Purpose::AfterWrite).await? {
+        for (name, dump) in different {
             // A collection that changes during its export can return an element twice.
             if let Form::Commands(export) = &dump.form
                 && let Some(source) = source
