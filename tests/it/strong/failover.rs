@@ -110,3 +110,13 @@ fn leader_without_a_majority_is_not_reported() {
     cluster.nodes.truncate(1);
     cluster.wait_for_info(0, "metadata_leader", "0");
 }
+
+/// Regression test: the refusal was not recognized, so a failover waited twice as long.
+#[test]
+fn ended_process_is_distinguished_from_a_silent_one() {
+    let mut cluster = Cluster::start(1, 3, "");
+    cluster.nodes[2].kill();
+    wait_until("the refusal is reported", || {
+        cluster.call(0, "CLUSTER SHARE USERS").contains("refuses connections")
+    });
+}

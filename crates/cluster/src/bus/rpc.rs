@@ -12,6 +12,7 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 
+use super::auth::AuthError;
 use super::channel::{Channel, Reader, Writer};
 use super::link::{Target, open_stream};
 use super::{BusHost, connect_timeout};
@@ -39,7 +40,11 @@ impl RpcStream {
         let (timeout, tls, policy) = (connect_timeout(host), host.tls(), host.auth_policy());
         let target = Target { ip, port, source, timeout, tls, policy };
         let channel = Channel::open(|| open_stream(&target), target.policy.clone());
-        let channel = channel.await.map_err(io::Error::other)?;
+        let channel = channel.await.map_err(|error| match error {
+            // The kind tells a process that has ended from a host that is unreachable.
+            AuthError::Io(error) => error,
+            error => io::Error::other(error),
+        })?;
         let forbidden = Box::pin(channel.wait_until_forbidden());
         let (reader, mut writer) = channel.split();
         writer.write_all(&MAGIC).await?;
