@@ -114,7 +114,7 @@ fn leader_without_a_majority_is_not_reported() {
 /// Regression test: the refusal was not recognized, so a failover waited twice as long.
 #[test]
 fn ended_process_is_distinguished_from_a_silent_one() {
-    let mut cluster = Cluster::start(1, 3, "");
+    let mut cluster = Cluster::start(1, 3, "--cluster-bus-secret the-bus-secret-of-this-test");
     cluster.nodes[2].kill();
     wait_until("the refusal is reported", || {
         cluster.call(0, "CLUSTER SHARE USERS").contains("refuses connections")
