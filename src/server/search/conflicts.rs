@@ -81,7 +81,8 @@ mod tests {
         proptest::sample::select(&[Kind::Contents, Kind::Alias, Kind::Deleted][..])
     }
 
-    /// Replaces the definition of `i`. `number` is the time and the ID of the change.
+    /// Replaces the definition of `i`. `number` gives the time and the ID of the change. Like random
+    /// IDs, these are never adjacent.
     fn change(catalog: &mut Catalog, kind: Kind, number: u64) -> Entries {
         let before = catalog.entries();
         (catalog.indexes, catalog.aliases) = Default::default();
@@ -92,7 +93,7 @@ mod tests {
             let words = Vec::from_iter(line.split_whitespace().map(str::as_bytes));
             catalog.create(b"i", &words).expect("the definition is valid");
         }
-        catalog.record_changes(&before, number, number)
+        catalog.record_changes(&before, number, 2 * number)
     }
 
     fn receive(catalog: &mut Catalog, mut entries: Entries) {
@@ -102,6 +103,19 @@ mod tests {
 
     fn digest(catalog: &Catalog) -> Option<u64> {
         catalog.get(b"i").map(|index| index.digest())
+    }
+
+    #[test]
+    fn complete_flush_spares_a_later_change_of_a_node_with_a_slow_clock() {
+        let mut flushed = Catalog::default();
+        change(&mut flushed, Kind::Contents, 900);
+        let mut changed = flushed.clone();
+        change(&mut changed, Kind::Contents, 100);
+        let flush = flushed.flush_entries(&(0..tsubame_cluster::SLOTS).collect());
+        receive(&mut flushed, flush);
+        assert_eq!(digest(&flushed), None);
+        receive(&mut flushed, changed.entries());
+        assert_eq!(digest(&flushed), digest(&changed));
     }
 
     proptest! {

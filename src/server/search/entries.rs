@@ -238,7 +238,8 @@ impl Catalog {
     }
 
     /// Returns deletions for the entries whose flushes are complete, and for the aliases of deleted
-    /// indexes. They have the same version on every node.
+    /// indexes. On every node, a deletion has the version that directly follows the deleted one, so it
+    /// loses to any later change.
     fn implied_deletions(&self) -> Entries {
         let flushed = self.flushes.complete().filter(|(key, it)| self.version(key) <= *it);
         let orphans = self.aliases.iter().filter(|(_, target)| {
@@ -249,7 +250,9 @@ impl Catalog {
         let deletion = |((time, id), key): (Version, Name)| {
             let older = self.versions.get(&key).into_iter().flatten().filter(|it| it.0 < time);
             let history = Vec::from_iter([(time, id)].into_iter().chain(older.copied()));
-            Some((key, (extended(&history, (time.checked_add(1)?, id)), Vec::new())))
+            let (next_id, carry) = id.overflowing_add(1);
+            let version = (time.checked_add(carry.into())?, next_id);
+            Some((key, (extended(&history, version), Vec::new())))
         };
         let deleted = flushed.map(|(key, version)| (version, key.clone())).chain(orphans);
         Entries::without_flushes(deleted.filter_map(deletion).collect())
