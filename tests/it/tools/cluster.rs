@@ -301,6 +301,19 @@ fn large_keys_that_a_sample_misses_count_towards_the_capacity() {
 }
 
 #[test]
+fn a_large_key_in_a_sample_counts_once() {
+    let nodes: [Server; 2] = start_nodes();
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    ok(&nodes[1], "DEBUG POPULATE 5000 {a}");
+    let script = "redis.call('setrange', redis.call('cluster', 'getkeysinslot', 15495, 1)[1], 1e6, 'x') \
+                  return 1";
+    assert_eq!(nodes[1].client().call(&["EVAL", script, "1", "{a}"]).to_string(), ":1");
+    ok(&nodes[0], "CONFIG SET maxmemory 25mb");
+    succeed(&format!("remove-node {a} {b} --dry-run"));
+}
+
+#[test]
 #[ignore = "slow"]
 fn keys_that_the_estimate_misses_stay_with_their_source() {
     let nodes: [Server; 2] = start_nodes();

@@ -17,6 +17,9 @@ const SLOTS_PER_BATCH: usize = 128;
 /// The share of the total weight that is spread over all slots, so that unused slots are balanced
 /// too.
 const BASE_SHARE: f64 = 0.01;
+/// About this much of `used_memory_dataset` consists of buffers, such as those of TLS and backups,
+/// which do not move with the keys.
+const BUFFER_BYTES: u64 = 3 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Metric {
@@ -115,12 +118,19 @@ pub(super) async fn slot_sizes(owner: &Member) -> Result<HashMap<u16, f64>> {
             // A key that was deleted meanwhile has no size.
             let found: Vec<i64> =
                 usages.by_ref().take(keys.len()).filter_map(|it| it.as_int()).collect();
-            let sampled = found.iter().sum::<i64>().checked_div(found.len() as i64);
-            sizes.insert(*slot, count * sampled.map_or(average as f64, |bytes| bytes as f64));
+            sizes.insert(*slot, extrapolate(&found, *count).unwrap_or(count * average as f64));
         }
     }
     let total = sizes.values().sum::<f64>().max(1.0);
-    let scale = (data_bytes as f64 / total).max(1.0);
+    let scale = (data_bytes.saturating_sub(BUFFER_BYTES) as f64 / total).max(1.0);
     sizes.values_mut().for_each(|size| *size *= scale);
     Ok(sizes)
+}
+
+/// Estimates the bytes of `count` keys from the sizes of some. The largest sample counts only once,
+/// because a slot often has one large key, such as a queue, beside many small ones.
+fn extrapolate(samples: &[i64], count: f64) -> Option<f64> {
+    let (sum, largest) = (samples.iter().sum::<i64>(), *samples.iter().max()?);
+    let typical = (sum - largest).checked_div(samples.len() as i64 - 1).unwrap_or(largest);
+    Some(largest as f64 + (count - 1.0) * typical as f64)
 }
