@@ -12,7 +12,7 @@ from compare import records
 DIMENSIONS = 32
 # The keys of a shard, by default and with --small. Images fill the memory with little CPU time.
 CATALOG_KEYS = {"city": (10_000, 150), "api": (8000, 150), "article": (4000, 150),
-                "image": (150, 100), "log": (200, 4), "names": (200, 4), "rank": (200, 4)}
+                "image": (150, 300), "log": (200, 4), "names": (200, 4), "rank": (200, 4)}
 
 
 class Corpus:
@@ -43,8 +43,9 @@ class Corpus:
         if kind == "article":
             return "string", self.page(rng).encode()
         if kind == "image":
-            # Like an image, this value cannot be compressed.
-            return "string", rng.randbytes(rng.randrange(500, 200_000))
+            # Like an image, this value cannot be compressed. A few large values would fill small
+            # shards unevenly.
+            return "string", rng.randbytes(rng.randrange(500, 70_000 if self.small else 200_000))
         length = rng.choice([5, 50, 300])
         if kind == "log":
             return "list", [text.encode() for text in rng.choices(self.texts, k=length)]

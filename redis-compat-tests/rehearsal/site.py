@@ -100,8 +100,10 @@ class Site:
                               stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, timeout=5 * WAIT_SECONDS)
         self.log(done.stdout.strip())
+        earlier, _, last = done.stdout.strip().rpartition("\n")
         require(expect is None or done.returncode == 0 and expect in done.stdout,
-                f"`{line}` exited with status {done.returncode}:\n{done.stdout[-1500:]}")
+                f"`{line}` exited with status {done.returncode}:\n{last}\n"
+                f"Earlier output:\n{earlier[-1500:]}")
         return done.stdout
 
     def documented(self, command: str, *args) -> list:

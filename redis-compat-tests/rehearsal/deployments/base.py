@@ -172,10 +172,18 @@ class Deployment:
             info = node.info("memory")
             return info.get("compression_pending_bytes", 0) < info["used_memory"] / 10
 
+        def final_memory(node: Node) -> int:
+            """Includes the part of the backlog that is still empty."""
+            info = node.info("memory", "replication")
+            backlog = min(info["repl_backlog_size"], info["maxmemory"] // 16)
+            backlog *= info["repl_backlog_active"]
+            return counted_memory(info) + max(backlog - info["mem_replication_backlog"], 0)
+
         self.site.wait("the data is compressed", lambda: all(map(is_compressed, self.primaries())))
         # The size of the backlog follows the limit.
         for _ in range(2):
-            self.settings["maxmemory"] = int(self.memory_used() / MEMORY_SHARE)
+            used = max(map(final_memory, self.primaries()))
+            self.settings["maxmemory"] = int(used / MEMORY_SHARE)
             for node in self.nodes:
                 node.configure("maxmemory", self.settings["maxmemory"])
             self.fleet.work(3)
