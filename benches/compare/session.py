@@ -18,7 +18,7 @@ LATE_ROUNDS_MIN, LATE_SECONDS = 3, 50
 # The time for the rounds of a cell, if it does not get a share of the run's time.
 CELL_SECONDS = 30
 # Memory varies little, and each of its rounds needs new servers.
-MEMORY_ROUNDS = 5
+MEMORY_ROUNDS = 3
 # The shares leave this much of the run's time unused, for cells that exceed theirs.
 RESERVE_SECONDS = 150
 
