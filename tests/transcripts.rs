@@ -27,7 +27,7 @@ fn start(identity: &[&str]) -> Server {
     let options =
         ["--notify-keyspace-events", "KEA", "--threads", "32", "--connection-migration", "no"];
     // Other servers have only the first option.
-    let is_ours = std::env::var_os("TSUBAME_TEST_SERVER").is_none();
+    let is_ours = Server::binary().ends_with("tsubame");
     Server::start(&if is_ours { [&options, identity].concat() } else { options[..2].to_vec() })
 }
 

@@ -1,4 +1,6 @@
 //! Loads the files that earlier versions have written. See `tests/data/formats/README.md`.
+//!
+//! `TSUBAME_TEST_FIXTURES` names another directory of versions.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -57,6 +59,39 @@ fn continuous_backups_are_restored_to_a_point_in_time() {
     }
 }
 
+#[test]
+fn all_types_replicate_between_two_builds() {
+    let options = ["--repl-diskless-sync-delay", "0", "--replica-read-only", "no"];
+    for builds in [[own_build(), Server::binary()], [Server::binary(), own_build()]] {
+        for fixture in fixtures("aof-commands") {
+            let [primary, replica] = builds.each_ref().map(|it| Server::start_binary(it, &options));
+            let (mut writer, mut reader) = (primary.client(), replica.client());
+            let mut synchronize = || {
+                for command in ["REPLICAOF NO ONE", "FLUSHALL", "FUNCTION FLUSH"] {
+                    assert_eq!(call(&mut reader, command), "+OK");
+                }
+                call(&mut reader, &format!("REPLICAOF 127.0.0.1 {}", primary.port));
+                wait_until("the link is up", || {
+                    info(&mut reader, "replication", "master_link_status") == "up"
+                });
+            };
+            // The values arrive in the stream first, and then in a snapshot.
+            synchronize();
+            let source = start_from(&fixture, &["--appendonly", "yes", options[0], options[1]]);
+            let (from, to) = (source.port, primary.port);
+            run_tool(
+                &fixture,
+                &format!("import --accept-losses --from 127.0.0.1:{from} 127.0.0.1:{to}"),
+            );
+            call(&mut writer, "SET string hello");
+            assert_eq!(call(&mut writer, "WAIT 1 0"), ":1");
+            assert_recorded_replies(&replica, &fixture);
+            synchronize();
+            assert_recorded_replies(&replica, &fixture);
+        }
+    }
+}
+
 /// The options name neither the mode nor the shared values, so these come from the files.
 #[test]
 fn a_strongly_consistent_cluster_resumes_with_its_shared_configuration() {
@@ -67,7 +102,8 @@ fn a_strongly_consistent_cluster_resumes_with_its_shared_configuration() {
     for fixture in fixtures("cluster") {
         let mut nodes = [0, 1, 2].map(|n| stopped_server_with(&fixture.join(format!("node-{n}"))));
         let ids = replace_addresses(&nodes);
-        nodes.iter_mut().for_each(|node| node.start_again(&options));
+        nodes[0].start_again_as(own_build(), &options);
+        nodes[1..].iter_mut().for_each(|node| node.start_again(&options));
         for (node, id) in nodes.iter().zip(ids) {
             assert_eq!(call(&mut node.client(), "CLUSTER MYID"), format!("\"{id}\""));
         }
@@ -120,10 +156,16 @@ fn a_tiered_storage_checkpoint_is_loaded_unless_its_version_has_changed() {
 
 /// Returns the directories with this name, one for each version that has it.
 fn fixtures(name: &str) -> Vec<PathBuf> {
-    let versions = list(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/formats"));
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/formats");
+    let versions = list(&std::env::var_os("TSUBAME_TEST_FIXTURES").map_or(recorded, PathBuf::from));
     let found: Vec<_> = versions.map(|it| it.join(name)).filter(|it| it.is_dir()).collect();
     assert!(!found.is_empty(), "no version has the fixture {name}");
     found
+}
+
+/// Differs from [`Server::binary`] in `scripts/test arm64`.
+fn own_build() -> PathBuf {
+    env!("CARGO_BIN_EXE_tsubame").into()
 }
 
 fn stopped_server_with(files: &Path) -> Server {
