@@ -38,19 +38,19 @@ fn compress_with<const N: usize>(input: &[u8], out: &mut Vec<u8>, end_max: usize
     // An unused entry refers to the start. Checking for that would be an unpredictable branch.
     let mut table = [0u32; N];
     let (mut at, mut literals, mut last_gain) = (0, 0, 0);
-    while let Some(&[a, b, c]) = input.get(at..at + MATCH_MIN) {
-        let hash = u32::from_le_bytes([a, b, c, 0]).wrapping_mul(0x9E37_79B1) >> shift;
+    // One load of four bytes is cheaper than three loads, so no match starts in the last three bytes.
+    let sequence_at = |at: usize| Some(u32::from_le_bytes(*input.get(at..)?.first_chunk()?) << 8);
+    while let Some(sequence) = sequence_at(at) {
+        let hash = (sequence >> 8).wrapping_mul(0x9E37_79B1) >> shift;
         let candidate = std::mem::replace(&mut table[hash as usize], at as u32) as usize;
         let distance = at - candidate;
-        if input[candidate..candidate + MATCH_MIN] != [a, b, c]
-            || !(1..=DISTANCE_MAX).contains(&distance)
-        {
+        if sequence_at(candidate) != Some(sequence) || !(1..=DISTANCE_MAX).contains(&distance) {
             // Skip ahead faster after a long run without a gain.
             at += 1 + (at - last_gain) / 64;
-            if out.len() + at.min(input.len()) - literals > end_max {
-                return false;
-            }
             continue;
+        }
+        if out.len() + at - literals > end_max {
+            return false;
         }
         let ahead = input[at..].iter().zip(&input[candidate..]).take(MATCH_MAX);
         let len = ahead.take_while(|(a, b)| a == b).count();
@@ -62,6 +62,9 @@ fn compress_with<const N: usize>(input: &[u8], out: &mut Vec<u8>, end_max: usize
         if len > MATCH_MIN {
             last_gain = at;
         }
+    }
+    if out.len() + input.len() - literals > end_max {
+        return false;
     }
     write_literals(&input[literals..], out);
     out.len() <= end_max
