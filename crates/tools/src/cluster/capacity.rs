@@ -47,8 +47,16 @@ fn data_limit(member: &Member) -> Option<u64> {
     limit(member).filter(|_| !member.is_tiered())
 }
 
+/// Returns the memory that counts towards `maxmemory`.
+fn counted_bytes(member: &Member) -> u64 {
+    member
+        .info
+        .number("used_memory")
+        .saturating_sub(member.info.number("mem_not_counted_for_evict"))
+}
+
 fn check_promotion(primary: &Member, replica: &Member) -> Result<()> {
-    let (own, other) = (replica.info.number("used_memory"), primary.info.number("used_memory"));
+    let (own, other) = (counted_bytes(replica), counted_bytes(primary));
     // The replica may not have synchronized yet.
     let cold_bytes = if replica.is_tiered() { 0 } else { primary.tiered_bytes() };
     let needed = own.max(other + cold_bytes);
@@ -112,16 +120,11 @@ async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
     }
     for (at, member) in members.iter().enumerate().filter(|(at, _)| growth[*at] > 0.0) {
         let Some(limit) = data_limit(member) else { continue };
-        let uncounted_bytes = member.info.number("mem_not_counted_for_evict") as f64;
         // A detached replica deletes its keys before it receives slots.
         let needed = growth[at]
             + match plan.detached.contains(&at) {
                 true => member.info.number("used_memory_startup") as f64,
-                false => {
-                    member.info.number("used_memory") as f64
-                        - uncounted_bytes
-                        - expected_saving(member)
-                }
+                false => counted_bytes(member) as f64 - expected_saving(member),
             };
         if needed > import_memory_max(limit) as f64 {
             return refuse(format!(
