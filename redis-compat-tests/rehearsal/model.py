@@ -21,7 +21,8 @@ DISCONNECTED = (r"^(ConnectionError|TimeoutError|BusyLoadingError|MessageLost|Lo
 DEMOTED = r"^ReadOnlyError|READONLY|UNBLOCKED"
 # ioredis reports the last one whenever it reaches the end of its list, even if none has failed.
 NO_PRIMARY = r"^Master(NotFound|Down)Error|MASTERDOWN|NOREPLICAS|All sentinels are unreachable"
-TRY_AGAIN = r"^TryAgainError|TTL exhausted"
+# The last two are the words of redis-py and ioredis for nodes that redirect to each other.
+TRY_AGAIN = r"^TryAgainError|TTL exhausted|Too many Cluster redirections.* MOVED"
 CLUSTER_DOWN = r"^ClusterDownError|CLUSTERDOWN|Too many Cluster redirections|refresh slots cache"
 DISK_FULL = r"MISCONF"
 # Expiry times are rounded, and an import converts them.

@@ -233,6 +233,8 @@ class Node(topology.Server):
     @contextmanager
     def full_disk(self):
         require(self.directory.is_mount(), f"{self} has no disk of its own")
+        # The end of a rewrite would free space.
+        self.wait_for(aof_rewrite_in_progress=0, aof_rewrite_scheduled=0)
         ballast = self.directory / "ballast"
         with ballast.open("wb", buffering=0) as file:
             try:

@@ -27,15 +27,19 @@ class Endpoint:
     tls: dict
 
     def connect(self):
-        options = {"password": self.password, **self.tls}
+        options = self.options()
         if self.kind == "cluster":
             nodes = [ClusterNode(HOST, port) for port in self.ports]
             return redis.RedisCluster(startup_nodes=nodes, **options)
         if self.kind == "sentinel":
             sentinels = redis.Sentinel([(HOST, port) for port in self.ports],
                                        sentinel_kwargs=self.sentinel_options())
-            return sentinels.master_for(GROUP, socket_timeout=10, **options)
+            return sentinels.master_for(GROUP, **options)
         return redis.Redis(HOST, self.ports[0], **options)
+
+    def options(self) -> dict:
+        """The timeout is that of docs/replication-groups.md. redis-py repeats a late request."""
+        return {"password": self.password, "socket_timeout": 10, **self.tls}
 
     def sentinel_options(self) -> dict:
         """Returns the options of docs/replication-groups.md."""

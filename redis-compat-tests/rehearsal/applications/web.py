@@ -174,7 +174,7 @@ class Limits(Application):
 
     def connect(self, endpoint: Endpoint) -> None:
         hosts = ",".join(f"{HOST}:{port}" for port in endpoint.ports)
-        options = {"password": endpoint.password, **endpoint.tls}
+        options = endpoint.options()
         if endpoint.kind == "cluster":
             uri = f"redis+cluster://{hosts}"
         elif endpoint.kind == "sentinel":

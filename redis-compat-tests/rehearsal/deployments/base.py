@@ -170,7 +170,9 @@ class Deployment:
         """Sets maxmemory so that the compressed data and the buffers take 80% of it."""
         def is_compressed(node: Node) -> bool:
             info = node.info("memory")
-            return info.get("compression_pending_bytes", 0) < info["used_memory"] / 10
+            # The values that the applications use stay pending.
+            pending_max = max(counted_memory(info) / 10, 3 << 20)
+            return info.get("compression_pending_bytes", 0) < pending_max
 
         def final_memory(node: Node) -> int:
             """Includes the part of the backlog that is still empty."""

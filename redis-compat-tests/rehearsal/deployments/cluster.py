@@ -120,6 +120,7 @@ class Cluster(Deployment):
         for primary, replica in shards.items():
             self.promote(replica)
             restart(primary)
+        self.settle()
         self.site.redis_cli("--cluster check", self.nodes[0].address, expect="All 16384 slots")
 
     @task("cluster", errors=(DEMOTED, TRY_AGAIN))
