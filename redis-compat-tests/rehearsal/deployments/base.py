@@ -266,16 +266,26 @@ class Deployment:
     @task()
     def run_undisturbed(self, until: float) -> None:
         """Watches for leaks, which the restarts of the other tasks would hide."""
-        # Buffers grow for a while after a restart, so a few seconds of growth prove nothing.
-        deadline = time.monotonic() + WARM_UP_SECONDS
-        while growth := self.find_growth(until):
-            require(time.monotonic() < deadline, f"memory keeps growing; {growth}")
-
-    def find_growth(self, until: float) -> str | None:
+        # After a restart, the caches of 16 workers grow for minutes. Unlike a leak, they stop, so
+        # the window moves on for a limited time.
+        deadline = until + max(2 * (until - time.monotonic()), WARM_UP_SECONDS)
         samples: list[list[dict]] = []
         while len(samples) < 9 or time.monotonic() < until:
-            self.fleet.work(3 if self.site.options.small else 50)
-            samples.append([node.info("memory") for node in self.nodes])
+            samples.append(self.sample_memory())
+        while growth := self.find_growth(samples):
+            require(time.monotonic() < deadline, f"memory keeps growing; {growth}")
+            third = len(samples) // 3
+            samples = samples[third:] + [self.sample_memory() for _ in range(third)]
+
+    def sample_memory(self) -> list[dict]:
+        self.fleet.work(3 if self.site.options.small else 50)
+        infos = [node.info("memory") for node in self.nodes]
+        for node, info in zip(self.nodes, infos):
+            self.site.log(f"{node}: {counted_memory(info)} of {info['used_memory']} bytes count, "
+                          f"and Lua uses {info['used_memory_lua']}")
+        return infos
+
+    def find_growth(self, samples: list[list[dict]]) -> str | None:
         limit = self.settings["maxmemory"]
         for node, infos in zip(self.nodes, zip(*samples)):
             for field, tolerance in (("used_memory", max(limit / 100, 1 << 19)),
