@@ -31,8 +31,8 @@ use crate::server::search::SearchIndexes;
 use crate::server::slot_migrations::SlotMigrations;
 use crate::server::tiering::Tiering;
 use crate::server::{
-    DebugSwitches, Engine, HeldMessages, HotKeyTracker, Listeners, Memory, Messaging, Network,
-    NodeStatus, PauseState, Placement, Server, Services, WorkerInput, Workers,
+    DatabaseStates, DebugSwitches, Engine, HeldMessages, HotKeyTracker, Listeners, Memory,
+    Messaging, Network, NodeStatus, PauseState, Placement, Server, Services, WorkerInput, Workers,
 };
 use crate::session::{ClientRegistry, WorkerMailbox};
 
@@ -99,6 +99,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
         consensus: OnceLock::new(),
         debug: DebugSwitches::default(),
         network: Network { listeners: Listeners::default(), tls },
+        databases: DatabaseStates::new(config.database_count()),
         memory: Memory {
             accounting,
             over_limit_timer: OverLimitTimer::default(),

@@ -15,6 +15,7 @@ pub(super) fn register(server: &Arc<Server>) {
     rebind::register_config_hooks(server);
     register_requirepass_hook(server);
     register_backlog_hook(server);
+    register_database_limits_hooks(server);
     register_scripting_hook(server);
     register_users_rewrite_hook(server);
     title::watch_config(&server.config);
@@ -43,6 +44,28 @@ fn register_backlog_hook(server: &Arc<Server>) {
         }
         Ok(())
     });
+}
+
+fn register_database_limits_hooks(server: &Arc<Server>) {
+    let weak_server = Arc::downgrade(server);
+    server.config.on_change(&["database-limits"], move |config| {
+        config.database_limits.problem_for(config).map_or(Ok(()), Err)?;
+        weak_server.upgrade().inspect(|server| server.databases.reset_limits());
+        Ok(())
+    });
+    let warn = |config: &Config| {
+        let sum =
+            config.database_limits.all().values().map(|it| it.quota).fold(0, u64::saturating_add);
+        if (1..sum).contains(&config.maxmemory.get()) {
+            tracing::warn!(
+                "The quotas in database-limits add up to {sum} bytes, which exceeds maxmemory. A \
+                 database can run out of memory before it reaches its quota"
+            );
+        }
+        Ok(())
+    };
+    let _ = warn(&server.config);
+    server.config.on_change(&["database-limits", "maxmemory"], warn);
 }
 
 /// Applies the settings of the Lua interpreters, now and whenever they change.

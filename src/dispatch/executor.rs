@@ -20,6 +20,7 @@ use super::commit::LogState;
 use super::locking::Locking;
 use super::maintenance::compaction::{BackgroundSweep, UrgentSweep};
 use super::maintenance::memory::EvictionState;
+use super::maintenance::quotas::QuotaState;
 use super::maintenance::scans::ScanBudgets;
 use super::transaction::Transaction;
 use crate::server::{Server, WatchedKey};
@@ -94,6 +95,7 @@ pub(super) struct CronState {
     pub(super) defrag: std::sync::Weak<parking_lot::Mutex<crate::server::WorkerPass>>,
     pub(super) sweep: BackgroundSweep,
     pub(super) urgent_sweep: UrgentSweep,
+    pub(super) quotas: QuotaState,
     /// The trims for which this worker has released its caches.
     pub(super) trims: u64,
 }

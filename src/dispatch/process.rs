@@ -321,6 +321,8 @@ fn write_rejection(
     out: &mut Vec<u8>,
 ) {
     client.set_last_command(command);
+    // It counts towards the rate of its database, although not in `client.commands`.
+    client.limits.paid_until = client.limits.paid_until.saturating_sub(1);
     if let Some(multi) = &mut client.multi {
         multi.is_dirty = true;
         client.set_flag(ClientFlags::DIRTY_EXEC, true);

@@ -17,6 +17,7 @@ use tsubame_storage::rdb::PayloadWriter;
 use tsubame_storage::tier::Fetches;
 
 use crate::pubsub::{ChannelKind, Tracker};
+use crate::server::ClientLimits;
 use crate::server::command::{Command, CommandError, PendingReply, TimeoutReply, WaitTarget};
 use crate::server::replication::{ReplicaHandshake, SyncRequest};
 use crate::server::slot_migrations::SlotMigration;
@@ -334,6 +335,7 @@ pub struct Client {
     pub cold_reads: Option<Box<ColdReads>>,
     /// Whether its last transaction was long, which predicts the next one. `None` before the first.
     pub was_long: Option<bool>,
+    pub limits: ClientLimits,
     /// Set while another thread works on its command.
     pub pending_reply: Option<PendingReply>,
     /// The value that it is reading with `DUMP-PIECES`.
@@ -389,6 +391,7 @@ impl Client {
             retry: None,
             cold_reads: None,
             was_long: None,
+            limits: ClientLimits::default(),
             pending_reply: None,
             dump: None,
             fieldsets: None,

@@ -6,6 +6,7 @@
 mod client;
 pub mod command;
 mod consistency;
+mod databases;
 mod debug_switches;
 mod defrag;
 mod describe_client;
@@ -58,6 +59,7 @@ pub use client::{
     BlockedState, Client, ColdReads, Multi, Prefixes, QueuedCommand, ReplyMode, RetryState,
     Subscriptions, UnblockReason, WatchedKey,
 };
+pub use databases::{ClientLimits, DatabaseState, DatabaseStates};
 pub use debug_switches::{DebugSwitches, REPLY_PEAK_RESET_MS};
 pub use defrag::{DefragState, WorkerPass};
 pub use describe_client::{
@@ -121,6 +123,7 @@ pub struct Server {
     pub debug: DebugSwitches,
     pub network: Network,
     pub memory: Memory,
+    pub databases: DatabaseStates,
     /// `None` unless tiered storage is enabled.
     pub tiering: Option<tiering::Tiering>,
     /// Command logs, error counts, latency events, rates and peak memory.

@@ -198,6 +198,11 @@ impl Permissions {
         self.keys.allows_all || self.keys.list.iter().any(|pattern| pattern.allows_prefix(prefix))
     }
 
+    /// Returns the databases that it allows, or `None` for all.
+    pub(super) fn databases(&self) -> Option<&BTreeSet<u32>> {
+        self.databases.as_ref()
+    }
+
     fn allows_database(&self, number: u16) -> bool {
         self.databases.as_ref().is_none_or(|allowed| allowed.contains(&u32::from(number)))
     }

@@ -236,6 +236,13 @@ impl User {
         self.selectors.iter().any(|selector| selector.allows_read_write(command, database, key))
     }
 
+    /// Returns the database of a user whose selectors allow exactly one.
+    pub fn only_database(&self) -> Option<u32> {
+        let sets: Option<Vec<_>> = self.selectors.iter().map(|it| it.databases()).collect();
+        let mut numbers = sets?.into_iter().flatten().copied();
+        numbers.next().filter(|first| numbers.all(|number| number == *first))
+    }
+
     /// Returns `true` if one selector allows both the request and reading any key, as SORT with BY
     /// or GET requires.
     pub fn allows_with_all_keys_readable(&self, request: &AccessRequest<'_>) -> bool {

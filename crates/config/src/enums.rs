@@ -45,6 +45,8 @@ choices! {
         AllkeysLru = "allkeys-lru", AllkeysLfu = "allkeys-lfu",
         AllkeysRandom = "allkeys-random", AllkeysLrm = "allkeys-lrm", NoEviction = "noeviction",
     }
+    /// Which keys of a database may be evicted: none, those with an expiry time, or all.
+    EvictionRule { None = "none", Volatile = "volatile", All = "all", }
     /// The facility of lines sent to syslog.
     SyslogFacility {
         User = "user", Local0 = "local0", Local1 = "local1", Local2 = "local2", Local3 = "local3",
@@ -171,6 +173,16 @@ impl FlagSet for ShutdownFlags {
 }
 
 impl MaxmemoryPolicy {
+    /// Returns which keys the policy may evict.
+    #[inline]
+    pub fn rule(self) -> EvictionRule {
+        match self {
+            Self::NoEviction => EvictionRule::None,
+            _ if self.is_volatile() => EvictionRule::Volatile,
+            _ => EvictionRule::All,
+        }
+    }
+
     /// Returns `true` if the least frequently used keys are evicted.
     pub fn is_lfu(self) -> bool {
         matches!(self, Self::AllkeysLfu | Self::VolatileLfu)

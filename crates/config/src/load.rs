@@ -255,6 +255,9 @@ impl Loader<'_> {
         if let Some(problem) = self.config.group_problem() {
             return fatal(problem.to_owned());
         }
+        if let Some(problem) = self.config.database_limits.problem_for(self.config) {
+            return fatal(format!("Invalid database-limits: {problem}"));
+        }
         self.config.normalize();
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use parking_lot::{Mutex, RwLock};
 use tsubame_base::Identity;
@@ -23,6 +24,8 @@ pub(super) struct Runtime {
     hooks: RwLock<Vec<(Vec<&'static str>, Hook)>>,
     /// Serializes calls to [`Config::set`].
     set_lock: Mutex<()>,
+    /// Counts their starts and ends, so it is odd during a call.
+    version: AtomicU64,
     /// The absolute path of the file that was loaded at startup.
     pub(super) file: RwLock<Option<PathBuf>>,
     /// The primary names of the directives that the configuration sources have set.
@@ -148,6 +151,27 @@ impl Config {
     pub fn set(&self, pairs: &[(&[u8], &[u8])], context: SetContext) -> Result<(), SetError> {
         let directives = resolve(pairs, context)?;
         let _guard = self.runtime.set_lock.lock();
+        self.runtime.version.fetch_add(1, Ordering::Relaxed);
+        fence(Ordering::Release);
+        let result = self.set_or_restore(&directives, pairs);
+        self.runtime.version.fetch_add(1, Ordering::Release);
+        result
+    }
+
+    /// Returns the result of `read`, unless it may have seen a `CONFIG SET` that is incomplete or is
+    /// going to be rolled back.
+    #[inline]
+    pub fn read_committed<R>(&self, read: impl FnOnce() -> R) -> Option<R> {
+        let (version, result) = (self.runtime.version.load(Ordering::Acquire), read());
+        fence(Ordering::Acquire);
+        (version & !1 == self.runtime.version.load(Ordering::Relaxed)).then_some(result)
+    }
+
+    fn set_or_restore(
+        &self,
+        directives: &[&'static dyn Directive],
+        pairs: &[(&[u8], &[u8])],
+    ) -> Result<(), SetError> {
         let old: Vec<Vec<u8>> = directives.iter().map(|d| d.show(self)).collect();
         let mut changed: Vec<&'static str> = Vec::new();
         for (count, (directive, (name, value))) in directives.iter().zip(pairs).enumerate() {
@@ -161,8 +185,8 @@ impl Config {
             }
         }
         self.normalize();
-        self.run_hooks(&directives, &old, &changed)?;
-        self.warn_if_ignored(&directives);
+        self.run_hooks(directives, &old, &changed)?;
+        self.warn_if_ignored(directives);
         Ok(())
     }
 

@@ -9,11 +9,12 @@ use super::table::DIRECTIVES;
 /// That excludes addresses, paths, secrets and limits of the operating system. `appendonly` is
 /// excluded because it selects the files that a node loads at startup. The cluster tool changes
 /// `cluster-allow-replica-migration` on single nodes.
-const PATTERNS: &str = "acl-pubsub-default acllog-* active* aof-timestamp-enabled \
+const PATTERNS: &str = "acl-* acllog-* active* aof-timestamp-enabled \
     aof-use-rdb-preamble appendfsync array-* auto-aof-* bf-* busy-reply-threshold cf-* \
     client-*-limit cluster-allow-*-when-down cluster-migration-barrier cluster-node-timeout \
     cluster-preferred-endpoint-type cluster-replica-validity-factor \
-    cluster-require-full-coverage commandlog-* hash-max-* hide-user-data-from-log hll-* hz \
+    cluster-require-full-coverage commandlog-* database-limits hash-max-* \
+    hide-user-data-from-log hll-* hz \
     latency-* lazyfree-* lfu-* list-* log-*format loglevel maxmemory* min-replicas-* \
     no-appendfsync-on-rewrite notify-keyspace-events proto-max-bulk-len rdbcompression \
     repl-backlog-* repl-diskless-* repl-ping-replica-period repl-timeout \

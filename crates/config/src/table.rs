@@ -8,6 +8,7 @@
 
 use super::cell::{Bool, Enum, Flags, Int, Millis, Seconds, Size, Text};
 use super::check;
+use super::database_limits::DatabaseLimits;
 use super::directive::{
     Bound, Cell, Declaration, Directive, addresses, choice, flags, int, memory, memory_or_none,
     memory_or_percent, octal, size, special, text, text_or, yes_no,
@@ -69,6 +70,8 @@ directives! {
     /// Default Pub/Sub permissions of new users: all channels or none.
     acl_pubsub_default: Enum<AclPubsubDefault> =
         choice("acl-pubsub-default", AclPubsubDefault::ResetChannels),
+    /// Selects a database at login if it is the only one that the user may access.
+    acl_select_database: Bool = yes_no("acl-select-database", false),
     /// File from which ACL users are loaded and to which they are saved.
     aclfile: Text = text_or("aclfile", "").immutable(),
     /// Maximum number of entries in `ACL LOG`.
@@ -359,6 +362,11 @@ directives! {
     crash_memcheck_enabled: Bool = yes_no("crash-memcheck-enabled", true).without_effect(),
     /// Runs the server in the background as a daemon.
     daemonize: Bool = yes_no("daemonize", false).immutable(),
+    /// Limits of one database, for example `1 evict all maxmemory 512mb rate 20000`. `evict` is
+    /// `none`, `volatile` or `all`, and overrides which keys `maxmemory-policy` may evict.
+    /// `maxmemory` limits the memory of its keys, and `rate` its commands per second. Repeat the
+    /// directive for each database, or separate them with commas.
+    database_limits: DatabaseLimits = special("database-limits").multi(),
     /// Number of databases. At most 65,535 are available.
     databases: Int = int("databases", 16, 1, INT_MAX).immutable(),
     /// Name of the RDB snapshot file in `dir`.

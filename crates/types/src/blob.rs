@@ -332,6 +332,20 @@ unsafe impl Pointer for Field {
     }
 }
 
+/// Returns the memory of blobs whose `sizes` add up to `total`. The allocator's rounding is measured
+/// for the first `samples` of them, or for all if that is 0.
+pub(crate) fn estimate_allocations(
+    total: usize,
+    sizes: impl Iterator<Item = usize>,
+    samples: usize,
+) -> usize {
+    let (mut exact, mut rounded) = (0, 0);
+    for size in sizes.take(if samples == 0 { usize::MAX } else { samples }) {
+        (exact, rounded) = (exact + size, rounded + tsubame_base::sys::allocation_bytes(size));
+    }
+    (total as u128 * rounded as u128).checked_div(exact as u128).unwrap_or(0) as usize
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;

@@ -18,9 +18,10 @@ use std::sync::Arc;
 
 use rand::seq::{IndexedRandom, index};
 use rand::{Rng, RngCore};
+use tsubame_base::sys::allocation_bytes;
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 
-use super::blob::{Field, Member};
+use super::blob::{Field, Member, estimate_allocations};
 use super::listpack::{self, Listpack, Value};
 use super::snapshot::{
     IncrementalSnapshot, SnapshotPart, SnapshotSink, TableSnapshot, is_large_collection,
@@ -271,15 +272,10 @@ impl Hash {
         match self {
             Self::Listpack(pack) => pack.heap_bytes(),
             Self::Table(fields) => {
-                let table = &fields.table;
-                let count = if samples == 0 { table.len() } else { samples.min(table.len()) };
-                let sum: usize = table
-                    .iter()
-                    .take(count)
-                    .map(|f| tsubame_base::sys::size_class(f.heap_bytes()))
-                    .sum();
-                let blobs = (sum * table.len()).checked_div(count).unwrap_or(0);
-                size_of::<FieldTable>() + table.allocated_bytes() + blobs
+                let sizes = fields.table.iter().map(|field| field.heap_bytes());
+                allocation_bytes(size_of::<FieldTable>())
+                    + fields.table.allocated_bytes()
+                    + estimate_allocations(fields.field_bytes, sizes, samples)
             }
         }
     }

@@ -14,9 +14,10 @@ use std::sync::Arc;
 
 use rand::seq::{IndexedRandom, index};
 use rand::{Rng, RngCore};
+use tsubame_base::sys::allocation_bytes;
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 
-use super::blob::Member;
+use super::blob::{Member, estimate_allocations};
 use super::intset::Intset;
 use super::listpack::{self, Listpack, Value, canonical_int};
 use super::snapshot::{
@@ -51,6 +52,8 @@ pub enum Set {
 #[derive(Debug, Clone, Default)]
 pub struct MemberTable {
     table: Table<Member>,
+    /// The sum of the lengths of the members, each with one byte for its header.
+    member_bytes: usize,
     undo_log: UndoLog<UndoRecord, TableSnapshot>,
 }
 
@@ -73,6 +76,13 @@ impl ChangeObserver<UndoRecord> for TableSnapshot {
 }
 
 impl MemberTable {
+    /// Adds a member of `len` bytes that is absent.
+    #[inline]
+    fn insert(&mut self, hash: u64, member: Member, len: usize) {
+        self.member_bytes += len + 1;
+        self.table.insert_unique(hash, member);
+    }
+
     /// Adds a member. Returns `false` if it was already present.
     #[inline]
     fn add(&mut self, member: &[u8]) -> bool {
@@ -80,7 +90,7 @@ impl MemberTable {
         let absent = !self.table.contains(hash, member);
         if absent {
             self.undo_log.record(|| UndoRecord::Added(Member::new(member)));
-            self.table.insert_unique(hash, Member::new(member));
+            self.insert(hash, Member::new(member), member.len());
         }
         absent
     }
@@ -89,8 +99,9 @@ impl MemberTable {
     fn remove(&mut self, member: &[u8]) -> bool {
         let removed = self.table.remove(hash_bytes(member), member);
         let present = removed.is_some();
-        if let Some(member) = removed {
-            self.undo_log.record(|| UndoRecord::Removed(member));
+        if let Some(removed) = removed {
+            self.member_bytes -= member.len() + 1;
+            self.undo_log.record(|| UndoRecord::Removed(removed));
         }
         present
     }
@@ -102,7 +113,8 @@ impl MemberTable {
                     self.remove(member.bytes());
                 }
                 UndoRecord::Removed(member) => {
-                    self.table.insert_unique(hash_bytes(member.bytes()), member);
+                    let len = member.bytes().len();
+                    self.insert(hash_bytes(member.bytes()), member, len);
                 }
             }
         }
@@ -169,15 +181,10 @@ impl Set {
             Self::Intset(ints) => ints.heap_bytes(),
             Self::Listpack(pack) => pack.heap_bytes(),
             Self::Table(members) => {
-                let table = &members.table;
-                let count = if samples == 0 { table.len() } else { samples.min(table.len()) };
-                let sum: usize = table
-                    .iter()
-                    .take(count)
-                    .map(|m| tsubame_base::sys::size_class(m.heap_bytes()))
-                    .sum();
-                let blobs = (sum * table.len()).checked_div(count).unwrap_or(0);
-                size_of::<MemberTable>() + table.allocated_bytes() + blobs
+                let sizes = members.table.iter().map(|member| member.heap_bytes());
+                allocation_bytes(size_of::<MemberTable>())
+                    + members.table.allocated_bytes()
+                    + estimate_allocations(members.member_bytes, sizes, samples)
             }
         }
     }
@@ -315,7 +322,7 @@ impl Set {
             let mut digits = itoa::Buffer::new();
             for member in self.iter() {
                 let bytes = member.bytes(&mut digits);
-                members.table.insert_unique(hash_bytes(bytes), Member::new(bytes));
+                members.insert(hash_bytes(bytes), Member::new(bytes), bytes.len());
             }
             *self = Self::Table(members);
         }
@@ -514,7 +521,7 @@ impl IncrementalSnapshot for Set {
 
     fn snapshot_step(&mut self, count: usize) -> bool {
         let Self::Table(members) = self else { return true };
-        let MemberTable { table, undo_log } = &mut **members;
+        let MemberTable { table, undo_log, .. } = &mut **members;
         undo_log.snapshot_mut().is_none_or(|snapshot| {
             snapshot.step(table, count.div_ceil(8), |member| SnapshotPart::Member(member.bytes()))
         })

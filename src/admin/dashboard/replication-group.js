@@ -36,7 +36,7 @@ function memberProblems(member) {
   if (isDown(member)) return ['is unreachable']
   if (!info) return [`could not be checked (${error.reason})`]
   const offset = Number(info.cluster_clock_offset_ms)
-  const isFull = info.maxmemory_policy === 'noeviction' && info.tiered_enabled !== '1' && Number(info.maxmemory) > 0
+  const isFull = info.maxmemory_policy === 'noeviction' && !Number(info.evictable_databases) && info.tiered_enabled !== '1' && Number(info.maxmemory) > 0
   return [
     info.loading === '1' ? 'is loading its data' : describeState(state).problem,
     member.primary && replicaProblem(member),

@@ -22,6 +22,7 @@ const SECTIONS: &[&str] = &[
     "persistence",
     "backup",
     "tiered",
+    "databases",
     "stats",
     "replication",
     "cpu",
@@ -56,6 +57,7 @@ pub(super) fn render(server: &Server, counts: Option<&KeyspaceCounts>, format: F
     if counts.is_some() {
         write_databases(&mut page, server, &fields);
     }
+    write_database_limits(&mut page, &fields);
     write_errors(&mut page, &fields);
     write_certificates(&mut page, &fields);
     write_engine(&mut page, &fields);
@@ -276,6 +278,29 @@ fn write_databases(page: &mut Exposition, server: &Server, fields: &Fields<'_>) 
             .and_then(|value| subfield(value, "avg_ttl").parse::<f64>().ok());
         if let Some(ttl_ms) = ttl {
             family.sample(&[("db", db)], ttl_ms / 1000.0);
+        }
+    }
+}
+
+fn write_database_limits(page: &mut Exposition, fields: &Fields<'_>) {
+    use MetricType::{Counter, Gauge};
+    let lines =
+        || fields.iter().filter_map(|(name, line)| Some((name.strip_prefix("database_")?, line)));
+    if lines().next().is_none() {
+        return;
+    }
+    for (name, metric, kind) in [
+        ("used_memory", "tsubame_db_memory_used_bytes", Gauge),
+        ("maxmemory", "tsubame_db_memory_max_bytes", Gauge),
+        ("rate", "tsubame_db_rate_limit", Gauge),
+        ("evicted_keys", "tsubame_db_evicted_keys_total", Counter),
+        ("rejected_commands", "tsubame_db_rejected_commands_total", Counter),
+        ("delayed_commands", "tsubame_db_delayed_commands_total", Counter),
+    ] {
+        let mut family =
+            page.family(metric, kind, format_args!("The field {name} of INFO databases."));
+        for (db, line) in lines() {
+            family.sample(&[("db", &format!("db{db}"))], subfield(line, name));
         }
     }
 }

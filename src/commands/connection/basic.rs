@@ -154,7 +154,7 @@ fn reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.client.set_resp(RespVersion::Resp2);
     cx.reply.set_version(RespVersion::Resp2);
     cx.client.info.names.lock().name.clear();
-    cx.client.log_in(cx.server.users.default_account(), Credential::Anonymous);
+    cx.server.log_in(cx.client, cx.server.users.default_account(), Credential::Anonymous);
     cx.reply.simple("RESET");
     Ok(())
 }

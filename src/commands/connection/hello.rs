@@ -111,7 +111,12 @@ fn authenticate(
         log_auth_failure(cx, user, command_name);
         return Err(CommandError::WrongPass);
     };
-    cx.client.log_in(account, Credential::password(password));
+    let db = cx.client.db;
+    cx.server.log_in(cx.client, account, Credential::password(password));
+    if !cx.can_block {
+        // The commands of a transaction were admitted for this database.
+        cx.client.select(db);
+    }
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Limits the size of structures, which a short command can make arbitrarily large.
 
 use tsubame_base::sys::system_memory_bytes;
-use tsubame_config::MaxmemoryPolicy;
+use tsubame_config::EvictionRule;
 use tsubame_probabilistic::GrowthLimit;
 
 use crate::commands::cost::offload_if_expensive;
@@ -21,13 +21,14 @@ const ALLOCATED_BYTES_PER_STEP: u64 = 2048;
 #[derive(Clone, Copy)]
 pub(super) struct MemoryLimit<'a> {
     server: &'a Server,
+    db: u16,
     /// A replica or an AOF replay must repeat whatever the primary did.
     pub(super) is_replay: bool,
 }
 
 impl<'a> MemoryLimit<'a> {
     pub(super) fn of(cx: &Cx<'a>) -> Self {
-        Self { server: cx.server, is_replay: cx.is_replay() }
+        Self { server: cx.server, db: cx.ks.db, is_replay: cx.is_replay() }
     }
 }
 
@@ -37,8 +38,16 @@ impl GrowthLimit for MemoryLimit<'_> {
             return true;
         }
         let config = &self.server.config;
-        let can_make_room = config.maxmemory_policy.get() != MaxmemoryPolicy::NoEviction
-            || self.server.engine.store.is_tiered();
+        let needed = match config.eviction_rule(self.db) {
+            EvictionRule::None => {
+                self.server.engine.store.totals.memory(self.db).saturating_add(extra_bytes)
+            }
+            _ => total_bytes,
+        };
+        if (1..needed).contains(&config.database_limits.get(self.db).quota) {
+            return false;
+        }
+        let can_make_room = config.allows_eviction() || self.server.engine.store.is_tiered();
         let fits_beside_others = |max: u64| {
             max.checked_sub(extra_bytes).is_some_and(|rest| self.server.memory_above(rest) == 0)
         };

@@ -156,6 +156,13 @@ fn config_set_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
     let (config, _) = settings::decode(cx.entries);
     let result = config.set(&pairs, SetContext::default());
     result.map_err(|error| CommandError::text(error.to_string()))?;
+    if let Some(reason) = config.database_limits.problem_for(&cx.server.config)
+        && let Some(name) = names.iter().find(|name| **name == "database-limits")
+    {
+        return Err(CommandError::text(
+            SetError::Failed { name: (*name).into(), reason }.to_string(),
+        ));
+    }
     cx.entries.extend(names.iter().map(|name| settings::encode(&config, name)));
     cx.reply.ok();
     Ok(())
@@ -186,6 +193,7 @@ fn config_resetstat(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.server.workers.slot_stats.reset();
     cx.server.memory.over_limit_timer.reset();
     cx.server.memory.defrag.timer.reset();
+    cx.server.databases.reset_stats();
     cx.server.replication.stats.reset();
     cx.server.memory.lazy_free.reset_stats();
     cx.server.scripting.cache.reset_stats();

@@ -65,7 +65,7 @@ impl Executor {
     pub fn may_write(&self, writer: BackgroundWriter) -> bool {
         writer.obstacles(&self.server, self.now_ms).is_empty()
             && (writer.exceptions().contains(Restrictions::MEMORY)
-                || !self.eviction.limits_writes())
+                || !self.eviction.pressure.limits_writes())
     }
 }
 

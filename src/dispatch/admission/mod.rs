@@ -2,6 +2,7 @@
 
 pub(super) mod access;
 pub(super) mod background;
+pub(super) mod database_limits;
 pub(super) mod redirect;
 
 use bitflags::bitflags;
@@ -59,7 +60,7 @@ impl Restrictions {
     /// Returns the conditions that hold now.
     #[inline]
     pub fn of(Executor { server, eviction, now_ms, .. }: &Executor) -> Self {
-        let memory = if eviction.limits_writes() { Self::MEMORY } else { Self::empty() };
+        let memory = if eviction.pressure.limits_writes() { Self::MEMORY } else { Self::empty() };
         memory | Self::of_server(server, *now_ms)
     }
 
@@ -109,6 +110,9 @@ pub(super) fn admit(call: &mut Call<'_>) -> Result<Option<u16>, CommandError> {
     })?;
     check_lease(call)?;
     check_client_mode(call)?;
+    if call.server().config.database_limits.is_set() {
+        database_limits::check(call)?;
+    }
     let restrictions = Restrictions::of(call.executor);
     if !restrictions.is_empty() {
         check_refusals(call, restrictions)?;

@@ -4,7 +4,7 @@
 //! memory limit, the fewer it may have. The rest is a *debt*, which the urgent sweep pays off, and for
 //! which no key is evicted. See `docs/internals/compact-entries.md`.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tsubame_base::sys::temporary::counted_balance;
 use tsubame_storage::keyspace::{Compressor, Sweep, SweepPosition, SweepStep, Urgency};
@@ -56,6 +56,8 @@ pub(in crate::dispatch) struct MemoryLimit {
     pub(in crate::dispatch) bytes: u64,
     /// The pending bytes that are allowed when it is reached.
     pending_bytes: u64,
+    /// The database whose quota this is, or `None` for the whole server.
+    pub(in crate::dispatch) db: Option<u16>,
 }
 
 /// The state of a worker's background sweep.
@@ -75,7 +77,7 @@ pub(in crate::dispatch) struct BackgroundSweep {
 }
 
 /// The state of a worker's urgent sweep, which makes *revolutions* through all shards.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone, Copy)]
 pub(in crate::dispatch) struct UrgentSweep {
     /// The shards that the revolution has passed, starting at one that depends on the worker.
     passed_shards: usize,
@@ -97,7 +99,12 @@ impl MemoryLimit {
     pub(in crate::dispatch) fn new(bytes: u64, is_strict: bool) -> Self {
         let pending_bytes =
             if is_strict { bytes / STRICT_PENDING_DIVISOR } else { bytes / PENDING_DIVISOR };
-        Self { bytes, pending_bytes: pending_bytes.max(PENDING_BYTES_MIN) }
+        Self { bytes, pending_bytes: pending_bytes.max(PENDING_BYTES_MIN), db: None }
+    }
+
+    /// Like [`MemoryLimit::new`], for the quota of a database.
+    pub(super) fn of_database(db: u16, bytes: u64, is_strict: bool) -> Self {
+        Self { db: Some(db), ..Self::new(bytes, is_strict) }
     }
 
     fn usable_bytes(self) -> u64 {
@@ -106,14 +113,36 @@ impl MemoryLimit {
 }
 
 impl Executor {
-    /// Returns `true` if some worker has evicted a key recently.
-    pub(super) fn is_overflowing(&self) -> bool {
-        self.now_ms.abs_diff(self.server.memory.evicted_at_ms.load(Ordering::Relaxed)) < OVERFLOW_MS
+    /// Returns by how many bytes a database, or the whole server, exceeds `bytes`.
+    #[inline]
+    pub(super) fn memory_above(&self, db: Option<u16>, bytes: u64) -> u64 {
+        match db {
+            None => self.server.memory_above(bytes),
+            Some(db) => self.store().totals.memory(db).saturating_sub(bytes),
+        }
+    }
+
+    #[inline]
+    fn evicted_at_ms(&self, db: Option<u16>) -> &AtomicU64 {
+        let server = &self.server;
+        db.map_or(&server.memory.evicted_at_ms, |db| &server.databases.get(db).evicted_at_ms)
+    }
+
+    #[inline]
+    fn urgent_sweep(&mut self, db: Option<u16>) -> &mut UrgentSweep {
+        db.map_or(&mut self.cron.urgent_sweep, |db| self.cron.quotas.sweep(db))
+    }
+
+    /// Returns `true` if some worker has recently evicted a key for the limit of a database, or for
+    /// that of the server.
+    #[inline]
+    pub(super) fn is_overflowing(&self, db: Option<u16>) -> bool {
+        self.now_ms.abs_diff(self.evicted_at_ms(db).load(Ordering::Relaxed)) < OVERFLOW_MS
     }
 
     /// Rarely writes the time, because all workers read it.
-    pub(super) fn record_overflow(&self) {
-        let evicted_at_ms = &self.server.memory.evicted_at_ms;
+    pub(super) fn record_overflow(&self, db: Option<u16>) {
+        let evicted_at_ms = self.evicted_at_ms(db);
         if self.now_ms.abs_diff(evicted_at_ms.load(Ordering::Relaxed)) > OVERFLOW_MS / 10 {
             evicted_at_ms.store(self.now_ms, Ordering::Relaxed);
         }
@@ -123,7 +152,7 @@ impl Executor {
     pub(in crate::dispatch) fn excess_after_compaction(&self, limit: MemoryLimit) -> u64 {
         // Other workers change both numbers concurrently.
         let before = self.debt_at(limit);
-        let excess = self.server.memory_above(limit.bytes);
+        let excess = self.memory_above(limit.db, limit.bytes);
         // The allocator's rounding is freed too.
         excess.saturating_sub(2 * before.max(self.debt_at(limit)))
     }
@@ -133,7 +162,11 @@ impl Executor {
     #[inline]
     pub(super) fn debt_at(&self, limit: MemoryLimit) -> u64 {
         let store = self.store();
-        let pending = if store.is_tiered() { 0 } else { store.compaction.counted_pending_bytes() };
+        let pending = match limit.db {
+            _ if store.is_tiered() => 0,
+            None => store.compaction.counted_pending_bytes(),
+            Some(db) => store.totals.pending_bytes(db),
+        };
         match pending.saturating_sub(limit.pending_bytes) {
             debt @ 1.. if store.compaction.dictionaries.generation() == 0 => {
                 debt.min(pending.saturating_sub(FIRST_DICTIONARY_BYTES_MIN))
@@ -146,7 +179,7 @@ impl Executor {
         let debt @ 1.. = self.debt_at(limit) else { return 0 };
         // This is cheaper to check than the exact amount of free memory.
         let free_bytes_needed = (debt / PENDING_PER_FREE_BYTE).min(limit.usable_bytes());
-        let above = self.server.memory_above(limit.usable_bytes() - free_bytes_needed);
+        let above = self.memory_above(limit.db, limit.usable_bytes() - free_bytes_needed);
         let free_bytes = free_bytes_needed.saturating_sub(above);
         if above == 0 { 0 } else { debt - PENDING_PER_FREE_BYTE * free_bytes }
     }
@@ -159,31 +192,33 @@ impl Executor {
         has_writer: bool,
     ) -> MemoryPressure {
         let (changes, now_ms) = (self.stats.dirty.get(), self.now_ms);
-        let is_resting = self.cron.urgent_sweep.last_shortfall.is_some_and(|(at_ms, old, why)| {
-            now_ms.abs_diff(at_ms) < URGENT_INTERVAL_MS
-                && (why == Shortfall::Waiting || old == changes && !has_writer)
-        });
+        let is_resting = |sweep: &UrgentSweep| {
+            sweep.last_shortfall.is_some_and(|(at_ms, old, why)| {
+                now_ms.abs_diff(at_ms) < URGENT_INTERVAL_MS
+                    && (why == Shortfall::Waiting || old == changes && !has_writer)
+            })
+        };
         let relief = match self.debt(limit) {
             0 => Ok(()),
-            _ if is_resting => Err(Shortfall::Waiting),
+            _ if is_resting(self.urgent_sweep(limit.db)) => Err(Shortfall::Waiting),
             _ => {
                 let relief = self.run_urgent_sweep(limit);
-                self.cron.urgent_sweep.last_shortfall =
+                self.urgent_sweep(limit.db).last_shortfall =
                     relief.err().map(|it| (now_ms, changes, it));
                 relief
             }
         };
         if relief.is_ok() {
-            self.cron.urgent_sweep.lowest_debt = None;
+            self.urgent_sweep(limit.db).lowest_debt = None;
             return MemoryPressure::None;
         }
         // A debt can be large from the start, after the limit was lowered. It must only not grow.
         let debt = self.debt(limit);
-        let lowest = self.cron.urgent_sweep.lowest_debt.get_or_insert(debt);
+        let lowest = self.urgent_sweep(limit.db).lowest_debt.get_or_insert(debt);
         *lowest = debt.min(*lowest);
         let has_slack = debt <= *lowest + limit.bytes / SLACK_DIVISOR
             || relief == Err(Shortfall::Waiting)
-                && self.server.memory_above(limit.usable_bytes()) == 0;
+                && self.memory_above(limit.db, limit.usable_bytes()) == 0;
         MemoryPressure::new(relief, has_slack)
     }
 
@@ -213,25 +248,32 @@ impl Executor {
         let (server, start) = (self.server.clone(), self.ticks());
         let (store, compaction) = (&server.engine.store, &server.engine.store.compaction);
         let budget_us = budget_us(server.config.maxmemory_eviction_tenacity.get());
-        let overflows = self.is_overflowing();
+        let overflows = self.is_overflowing(limit.db);
+        let pending =
+            || limit.db.map_or(compaction.pending_bytes(), |db| store.totals.pending_bytes(db));
+        let keys =
+            || limit.db.map_or_else(|| store.key_count(), |db| store.totals.get(db, false) as u64);
         let mut compressor =
             compaction.compressor(if overflows { Urgency::Immediate } else { Urgency::High });
         let shard_count = store.shards.count();
         let first_shard = self.worker_id * shard_count / server.worker_count();
         while !compressor.is_waiting() {
             let UrgentSweep { passed_shards, mut position, density_min, spared_bytes, .. } =
-                self.cron.urgent_sweep;
-            let sweep =
-                Sweep::Urgent { density_min, takes_all: spared_bytes > compaction.pending_bytes() };
+                *self.urgent_sweep(limit.db);
+            let sweep = Sweep::Urgent {
+                density_min,
+                takes_all: spared_bytes > pending(),
+                only_db: limit.db,
+            };
             let shard = (first_shard + passed_shards) % shard_count;
             let step = self.run_sweep_step(shard, &mut position, sweep, &mut compressor);
             let step = step.unwrap_or(SweepStep { has_ended_shard: true, ..SweepStep::default() });
-            let state = &mut self.cron.urgent_sweep;
+            let state = self.urgent_sweep(limit.db);
             state.record(step, position);
             if state.passed_shards == shard_count {
                 // Some database has at least the average density. If it is locked, all are tried.
                 let has_found_work = std::mem::take(&mut state.has_found_work);
-                let average = 1000 * compaction.pending_bytes() / store.key_count().max(1);
+                let average = 1000 * pending() / keys().max(1);
                 let skips = has_found_work && !server.status.is_rejecting(RejectReason::Loading);
                 (state.passed_shards, state.density_min) = (0, if skips { average / 2 } else { 0 });
                 if !has_found_work && density_min == 0 {

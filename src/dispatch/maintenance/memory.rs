@@ -15,9 +15,9 @@ use smallvec::SmallVec;
 use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
 use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
 use tsubame_base::sys::{CapacityCheck, monotonic_ms, retained_bytes, temporary};
-use tsubame_config::MaxmemoryPolicy;
 use tsubame_storage::keyspace::{
-    CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool, KeyId, Promotion,
+    CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool, EvictionScope, KeyId,
+    Promotion,
 };
 
 use super::compaction::MemoryLimit;
@@ -25,7 +25,7 @@ use super::pressure::{MemoryPressure, Relief, Shortfall};
 use crate::dispatch::BackgroundWriter;
 use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
-use crate::server::command::{Flags, Run, Stop, WaitReason};
+use crate::server::command::{Command, Flags, Run, Stop, WaitReason};
 
 /// Eviction attempts between two readings of the clock.
 const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
@@ -55,6 +55,8 @@ const SKIPPED_DIVISOR: u64 = 32;
 const CENSUS_DIVISOR: u64 = 32;
 const CENSUS_ATTEMPTS_MAX: u64 = 2048;
 const CENSUS_MS: u64 = 8;
+/// If databases have rules of their own, a census latches the shards, so it is taken less often.
+const LATCHED_CENSUS_MS: u64 = 100;
 
 /// Eviction requires that the memory accounting was corrected within this time, because an
 /// untracked thread may have freed memory since.
@@ -71,10 +73,11 @@ const UNCHECKED_BYTES: u64 = 16 << 10;
 const READ_GROWTH_DIVISOR: usize = 4;
 
 /// From this number of workers on, they borrow a sampler for each eviction cycle, because its census
-/// takes 8 KB.
+/// takes 8 KB. They always borrow those for quotas.
 const SHARING_WORKERS_MIN: usize = 16;
 
-/// The samplers that no worker has borrowed: at most one for every four workers.
+/// The samplers that no worker has borrowed: at most one for every four workers, and for
+/// each quota one for every worker.
 #[allow(clippy::vec_box, reason = "a sampler is moved in and out for each cycle")]
 static IDLE_SAMPLERS: Mutex<Vec<Box<Sampler>>> = Mutex::new(Vec::new());
 
@@ -101,8 +104,8 @@ pub struct EvictionState {
 
 #[derive(Debug)]
 pub(in crate::dispatch) struct Sampler {
-    /// The policy that the other fields belong to.
-    policy: MaxmemoryPolicy,
+    /// What the other fields belong to.
+    scope: EvictionScope,
     pool: EvictionPool,
     /// The further evictions whose samples have been offered to the pool already.
     sampled_evictions: usize,
@@ -121,12 +124,6 @@ pub(in crate::dispatch) struct Sampler {
 }
 
 impl EvictionState {
-    /// Returns `true` if commands that need memory are refused or delayed.
-    #[inline]
-    pub fn limits_writes(&self) -> bool {
-        self.pressure.refuses_writes() || self.pressure.delays_writes()
-    }
-
     /// Returns `true` if the worker must check again soon, because nothing wakes it.
     pub fn must_poll(&self) -> bool {
         self.pressure.is_blocked() || self.polled_wait_ms.is_some()
@@ -142,9 +139,9 @@ impl EvictionState {
 }
 
 impl Sampler {
-    fn new(policy: MaxmemoryPolicy) -> Box<Self> {
+    fn new(scope: EvictionScope) -> Box<Self> {
         Box::new(Self {
-            policy,
+            scope,
             pool: EvictionPool::default(),
             sampled_evictions: 0,
             rng: SmallRng::from_rng(&mut rand::rng()),
@@ -173,12 +170,15 @@ impl Sampler {
 
 /// Returns `true` if the command, or for `EXEC` any queued command, may need more memory.
 pub(in crate::dispatch) fn may_allocate(call: &Call<'_>) -> bool {
-    call.commands().any(|(_, command, args)| {
-        let flags = effective_flags(call.server(), command, &args);
-        // A script that declares no flags may call any command.
-        let is_script = matches!(command.spec.run, Run::Script { .. });
-        flags.intersects(Flags::DENYOOM) || is_script && flags.intersects(Flags::MAY_REPLICATE)
-    })
+    call.commands()
+        .any(|(_, it, args)| command_may_allocate(it, effective_flags(call.server(), it, &args)))
+}
+
+/// Returns `true` if a command with these effective flags may need more memory.
+pub(in crate::dispatch) fn command_may_allocate(command: &Command, flags: Flags) -> bool {
+    // A script that declares no flags may call any command.
+    let is_script = matches!(command.spec.run, Run::Script { .. });
+    flags.intersects(Flags::DENYOOM) || is_script && flags.intersects(Flags::MAY_REPLICATE)
 }
 
 impl Executor {
@@ -322,7 +322,7 @@ impl Executor {
         self.publish_memory();
         let lock_request = self.eviction.lock_request.take();
         self.eviction.reset();
-        let is_strict = self.eviction_policy().is_none() || !self.is_overflowing();
+        let is_strict = !self.may_evict() || !self.is_overflowing(None);
         // Hot values give up their share only at the last moment.
         let is_full = is_strict && self.server.memory_above(max - max / SLACK_DIVISOR) > 0;
         let lowest_limit = MemoryLimit::new(self.store().compaction.memory_limit(), is_full);
@@ -352,7 +352,7 @@ impl Executor {
     /// Evicts what compaction cannot free. Returns the pressure from both.
     fn evict_excess(&mut self, limit: MemoryLimit, compaction: MemoryPressure) -> MemoryPressure {
         let (relief, max) = (self.evict_some(limit), limit.bytes);
-        let lacks_policy = self.eviction_policy().is_none();
+        let lacks_policy = !self.may_evict();
         if relief.is_ok() {
             // Without an eviction policy, writes may not exceed the limit at all.
             return match compaction {
@@ -380,38 +380,42 @@ impl Executor {
             || server.strong().is_some_and(|consensus| consensus.lacks_copies())
     }
 
-    /// Returns the eviction policy, or `None` if keys may not be evicted now.
-    pub(in crate::dispatch) fn eviction_policy(&self) -> Option<MaxmemoryPolicy> {
+    /// Returns `false` if no key may be evicted now.
+    #[inline]
+    pub(in crate::dispatch) fn may_evict(&self) -> bool {
         let config = &self.server.config;
-        let policy = config.maxmemory_policy.get();
-        (policy != MaxmemoryPolicy::NoEviction
-            && !config.import_mode.get()
-            && !self.has_tier_outage())
-        .then_some(policy)
+        config.allows_eviction() && !config.import_mode.get() && !self.has_tier_outage()
     }
 
-    fn evict_some(&mut self, mut limit: MemoryLimit) -> Relief {
-        let Some(policy) = self.eviction_policy() else {
+    pub(super) fn evict_some(&mut self, mut limit: MemoryLimit) -> Relief {
+        if !limit.db.map_or_else(|| self.may_evict(), |db| self.may_evict_from(db)) {
             return self.check_memory_limit(limit)?.map_or(Ok(()), |_| Err(Shortfall::Exhausted));
-        };
+        }
         limit.bytes += self.tiered_buffer_bytes();
-        self.with_sampler(policy, |executor, sampler, start| {
+        self.with_sampler(limit.db, |executor, sampler, start| {
             executor.evict_with(sampler, limit, start)
         })
     }
 
-    /// Runs an eviction cycle, which receives the tick of its start.
+    /// Runs an eviction cycle for one database or for all. It receives the tick of its start.
     pub(in crate::dispatch) fn with_sampler(
         &mut self,
-        policy: MaxmemoryPolicy,
+        db: Option<u16>,
         cycle: impl FnOnce(&mut Self, &mut Sampler, u64) -> Relief,
     ) -> Relief {
         let worker_count = self.server.worker_count();
-        let is_shared = worker_count >= SHARING_WORKERS_MIN;
-        let sampler =
-            if is_shared { IDLE_SAMPLERS.lock().pop() } else { self.eviction.sampler.take() };
-        let sampler = sampler.filter(|sampler| sampler.policy == policy);
-        let mut sampler = sampler.unwrap_or_else(|| Sampler::new(policy));
+        let scope = EvictionScope::new(&self.server.config, db);
+        let is_shared = worker_count >= SHARING_WORKERS_MIN || db.is_some();
+        let borrow = |idle: &mut Vec<Box<Sampler>>| {
+            idle.iter().rposition(|it| it.scope.db == db).map(|at| idle.swap_remove(at))
+        };
+        let sampler = if is_shared {
+            borrow(&mut IDLE_SAMPLERS.lock())
+        } else {
+            self.eviction.sampler.take()
+        };
+        let sampler = sampler.filter(|sampler| sampler.scope == scope);
+        let mut sampler = sampler.unwrap_or_else(|| Sampler::new(scope));
         if std::mem::take(&mut self.eviction.needs_census) {
             sampler.census_attempts = 0;
         }
@@ -421,7 +425,8 @@ impl Executor {
         if !is_shared {
             self.eviction.sampler = Some(sampler);
         } else if let idle = &mut *IDLE_SAMPLERS.lock()
-            && idle.len() < worker_count / 4
+            && (db.is_some()
+                || idle.iter().filter(|it| it.scope.db.is_none()).count() < worker_count / 4)
         {
             idle.push(sampler);
         }
@@ -481,7 +486,9 @@ impl Executor {
         if self.excess_after_compaction(limit) == 0 {
             return Ok(None);
         }
-        for _ in 0..CORRECTIONS_MAX {
+        // The memory of a database falls when a key is removed, and not when it is freed.
+        let is_for_server = limit.db.is_none();
+        for _ in 0..if is_for_server { CORRECTIONS_MAX } else { 0 } {
             accounting.correct_if_older(CORRECTION_AGE_MS);
             if self.excess_after_compaction(limit) == 0 {
                 return Ok(None);
@@ -493,7 +500,7 @@ impl Executor {
         // The keys of slots that this primary has lost are about to be dropped.
         let drops_slots =
             server.engine.store.pending_deletion.has_any() && !server.replication.is_replica();
-        if drops_slots || accounting.frees.any_since(free_sequence) {
+        if drops_slots || is_for_server && accounting.frees.any_since(free_sequence) {
             return Err(Shortfall::Waiting);
         }
         // A `NOEVICT` import gives up its keys first.
@@ -518,18 +525,20 @@ impl Executor {
 
     /// Takes a new census if the last one is stale. Fails if there are no keys to sample.
     pub(in crate::dispatch) fn refresh_census(&mut self, sampler: &mut Sampler) -> Relief {
-        let volatile = sampler.policy.is_volatile();
-        sampler.census.refresh_locked(self.store(), volatile);
-        let age_ms_max = if sampler.census.total() == 0 { 1 } else { CENSUS_MS };
+        let scope = sampler.scope;
+        sampler.census.refresh_locked(self.store(), scope);
+        let age_ms_max = match sampler.census.total() {
+            0 => u64::from(scope.db.is_none()),
+            _ if scope.has_rules && sampler.may_skip(0) => LATCHED_CENSUS_MS,
+            _ => CENSUS_MS,
+        };
         if sampler.census_attempts == 0 || sampler.census_ms.abs_diff(self.now_ms) >= age_ms_max {
             let server = self.server.clone();
-            sampler.census.refresh(&server.engine.store, volatile, |shard| {
-                // Keys of importing slots are not evictable. If the shard is busy, they cannot be
-                // counted and are assumed to be evictable.
-                let is_held = server.engine.store.shards.try_lock(&mut self.held, shard);
-                let keys = is_held.then(|| self.keyspace(0).importing_keys(shard, volatile));
+            sampler.census.refresh(&server.engine.store, scope, |shard| {
+                let is_held = server.engine.store.shards.spin_lock(&mut self.held, shard);
+                let counts = is_held.then(|| self.keyspace(0).count_eligible(shard, scope));
                 self.release();
-                keys.unwrap_or(0)
+                counts
             });
             let attempts = sampler.census.total() / CENSUS_DIVISOR;
             sampler.census_attempts = attempts.clamp(1, CENSUS_ATTEMPTS_MAX);
@@ -549,7 +558,7 @@ impl Executor {
     /// if there are no more keys than samples, this draws until it has seen them all.
     fn fill_pool(&mut self, sampler: &mut Sampler) -> Relief {
         let samples = self.server.config.maxmemory_samples.get() as u64;
-        let samples = if sampler.policy.is_random() { 1 } else { samples };
+        let samples = if sampler.scope.policy.is_random() { 1 } else { samples };
         let keys = sampler.census.total();
         if sampler.sampled_evictions > 0 && sampler.pool.has_at_least(1) {
             sampler.sampled_evictions -= 1;
@@ -573,7 +582,7 @@ impl Executor {
 
     /// Samples `count` keys and offers them to the eviction pool.
     fn sample_keys(&mut self, sampler: &mut Sampler, count: usize) -> Relief {
-        let (policy, per_shard) = (sampler.policy, sampler.census.samples_per_shard());
+        let (scope, per_shard) = (sampler.scope, sampler.census.samples_per_shard());
         let mut shards = SmallVec::<[usize; BATCH_SAMPLES_MAX]>::new();
         while shards.len() < count {
             let retry_shard = sampler.retry_shard.take();
@@ -591,7 +600,7 @@ impl Executor {
         }
         if !self.keyspace(0).sample_for_eviction(
             &shards,
-            policy,
+            scope,
             &mut sampler.pool,
             &mut sampler.rng,
         ) {
@@ -619,7 +628,7 @@ impl Executor {
         let ks = self.keyspace(0);
         let is_useful = !sampler.needs_records || ks.has_records(candidate);
         let (CandidateState::Evictable(bytes), true) =
-            (ks.check_candidate(candidate, sampler.policy), is_useful)
+            (ks.check_candidate(candidate, sampler.scope.policy), is_useful)
         else {
             self.release();
             return Ok(false);
@@ -636,7 +645,14 @@ impl Executor {
         let entry = self.keyspace(0).evict(candidate);
         self.commit();
         if let Some(entry) = entry {
-            self.record_overflow();
+            self.record_overflow(sampler.scope.db);
+            if sampler.scope.has_rules {
+                self.server
+                    .databases
+                    .get(candidate.db)
+                    .evicted_keys
+                    .fetch_add(1, Ordering::Relaxed);
+            }
             let growth = (entry.size() + bytes) / READ_GROWTH_DIVISOR;
             self.store().compaction.count_read_growth(growth as u64);
             self.record_evicted_records(&entry, bytes);

@@ -5,5 +5,6 @@ pub(super) mod cron;
 pub(super) mod defrag;
 pub(super) mod memory;
 pub(super) mod pressure;
+pub(super) mod quotas;
 pub(super) mod scans;
 pub(super) mod watch;

@@ -56,6 +56,12 @@ impl MemoryPressure {
         matches!(self, Self::Blocked | Self::Stalled)
     }
 
+    /// Returns `true` if commands that need memory are refused or delayed.
+    #[inline]
+    pub fn limits_writes(self) -> bool {
+        self.refuses_writes() || self.delays_writes()
+    }
+
     #[inline]
     pub fn delays_writes(self) -> bool {
         matches!(self, Self::Outrun | Self::Stalled)

@@ -21,9 +21,10 @@ struct Scan {
     run_slice: fn(&mut Executor) -> TaskProgress,
 }
 
-const SCANS: [Scan; 2] = [
+const SCANS: [Scan; 3] = [
     Scan { start_tick: Executor::start_defrag_tick, run_slice: Executor::run_defrag_slice },
     Scan { start_tick: Executor::start_sweep_tick, run_slice: Executor::run_sweep_slice },
+    Scan { start_tick: Executor::start_quota_tick, run_slice: Executor::run_quota_slice },
 ];
 
 /// The time that is left in the current tick.
@@ -95,7 +96,7 @@ mod tests {
     /// Returns the percentages of a tick that scans with endless work get.
     fn shares(wanted: [u64; 2], used_by_expiry: u64) -> [u64; 2] {
         let (mut budgets, mut shares) = (ScanBudgets::default(), [0; 2]);
-        budgets.refill(wanted, 100, used_by_expiry);
+        budgets.refill([wanted[0], wanted[1], 0], 100, used_by_expiry);
         while let Some(turn) = budgets.next_turn() {
             budgets.charge(turn, 1, false);
             shares[turn] += 1;

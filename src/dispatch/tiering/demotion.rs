@@ -224,7 +224,8 @@ impl Executor {
         is_by_age: bool,
     ) -> Option<u64> {
         let Demoter { shard, hand, batch, last_ticket, revolution } = demoter;
-        let shards = &self.server.engine.store.shards;
+        let server = self.server.clone();
+        let shards = &server.engine.store.shards;
         if !shards.spin_lock(&mut self.held, *shard) {
             return None;
         }
@@ -239,7 +240,7 @@ impl Executor {
             eligible_bytes: 0,
             demoted_bytes: 0,
             immovable: &mut revolution.immovable,
-            eviction_order: EvictionOrder::new(&self.server.config, self.now_ms),
+            eviction_order: EvictionOrder::new(&server.config, self.now_ms),
             is_waiting: false,
             has_skipped: false,
         };

@@ -115,8 +115,10 @@ impl Executor {
             || frees.any_since(free_sequence)
             || store.pending_deletion.has_any()
             || store.importing.has_any();
-        let policy = self.eviction_policy().filter(|_| !is_forbidden);
-        self.with_sampler(policy.ok_or(Shortfall::Exhausted)?, |executor, sampler, start| {
+        if is_forbidden || !self.may_evict() {
+            return Err(Shortfall::Exhausted);
+        }
+        self.with_sampler(None, |executor, sampler, start| {
             let budget_us = budget_us(server.config.maxmemory_eviction_tenacity.get());
             let mut empty_attempts = 0;
             sampler.needs_records = true;

@@ -55,6 +55,8 @@ pub fn run_pipelined<'a>(
 ) -> Result<bool, WaitReason> {
     if executor.transaction.context.check_room().is_err()
         || !is_permitted(executor, client, requests.clone())
+        || executor.server.config.database_limits.is_set()
+            && executor.find_limited(requests.clone().map(|it| (client.db, it.0))).is_some()
     {
         return Ok(false);
     }

@@ -179,6 +179,7 @@ fn run_locked(
         is_replay: client_flags.intersects(ClientFlags::REPLAY),
         read_only: read_only || flags.no_writes,
         was_oom_at_start: executor.eviction.pressure.refuses_writes() && !flags.allow_oom,
+        limited_db: server.config.database_limits.is_set().then_some(db),
         slot: keys.first().map(|key| key.slot),
         command_keys: take(&mut executor.buffers.script_keys),
         sorted_keys: Vec::new(),
@@ -243,6 +244,8 @@ struct Script<'a> {
     read_only: bool,
     /// `maxmemory` was exceeded when the script started.
     was_oom_at_start: bool,
+    /// The database in which it has started, if any database has limits.
+    limited_db: Option<u16>,
     /// In cluster mode, the slot that a script with a shebang line must stay in.
     slot: Option<u16>,
     /// In cluster mode, the keys of the command that is being called.
@@ -462,9 +465,15 @@ impl Script<'_> {
         }
         access::check(call, DenialContext::Script)
             .map_err(|it| CommandError::text(format!("ACL failure in script: {}", it.message())))?;
-        let server = &call.executor.server;
         // A script that has already written is allowed to finish.
         let is_first_write = !self.has_written && !self.is_replay;
+        if let Some(db) = self.limited_db
+            && !self.is_replay
+        {
+            let may_fail = is_first_write && !self.callee.flags().allow_oom;
+            admission::database_limits::check_in_script(call, db, may_fail)?;
+        }
+        let server = &call.executor.server;
         let needs_memory = || {
             let changes_value = command.is_write() && command.value_keys(args).next().is_some();
             command.flags.intersects(Flags::DENYOOM)

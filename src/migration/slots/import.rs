@@ -249,6 +249,7 @@ fn check_room(
         executor.server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
         executor.has_room_for_import(import_memory_max(maxmemory).saturating_sub(bytes))
     };
+    let has_room = has_room && (!job.forbids_eviction || executor.has_quota_for_import());
     match job.lacks_memory.load(Ordering::Relaxed) {
         true => Ok(Err(ImportError::NoRoom)),
         false if has_room => Ok(Ok(())),

@@ -165,10 +165,10 @@ impl EventLoop {
         let mut client = Client::new(info, None);
         client.set_flag(ClientFlags::TLS, matches!(socket, Socket::Tls(_)));
         if let Some(origin) = origin {
-            client.log_in(origin.account, origin.credential);
+            server.log_in(&mut client, origin.account, origin.credential);
         } else {
             client.set_flag(ClientFlags::UNIX_SOCKET, matches!(socket, Socket::Unix(_)));
-            client.log_in(server.users.default_account(), Credential::Anonymous);
+            server.log_in(&mut client, server.users.default_account(), Credential::Anonymous);
         }
         conns.insert(Box::new(Conn::new(socket, client)));
         Some(token)

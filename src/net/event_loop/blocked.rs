@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::Reply;
 use tsubame_base::shard::{BlockHandle, CancelOutcome};
+use tsubame_base::sys::monotonic_ms;
 use tsubame_consensus::Admission;
 use tsubame_storage::keyspace::ReadyKey;
 
@@ -15,7 +16,7 @@ use crate::dispatch::{
     Executor, TaskProgress, blocked_client_redirect, record_unserved_call, serve_deferred_keys,
     unregister_blocked, unregister_watches,
 };
-use crate::net::conn::Conn;
+use crate::net::conn::{Conn, ConnState};
 use crate::persistence::Persistence;
 use crate::server::command::{CommandError, WaitReason, write_timeout};
 use crate::server::{BlockedState, Client, UnblockReason};
@@ -227,11 +228,27 @@ impl EventLoop {
         });
     }
 
-    /// Discards the timers of waits that have ended, which would otherwise stay until they are due.
+    /// Sets the timer of a client that waits for the rate of its database.
     #[cold]
-    fn rebuild_timers(&mut self) {
+    pub(super) fn wait_for_turn(&mut self, token: usize) {
+        let Conn { client, read_closed, .. } = &self.conns[token];
+        if *read_closed && client.limits.paid_until == 0 {
+            // It has given up without a turn. Such connections would pile up to `maxclients`.
+            return self.close(token);
+        }
+        let wait_ms = client.limits.ready_ms.saturating_sub(monotonic_ms());
+        self.timers.push(Reverse((self.executor.now_ms + wait_ms, token, client.id)));
+    }
+
+    /// Discards the timers of waits that have ended, which would otherwise stay until they are due.
+    /// Clients that wait for their rate set a new one.
+    #[cold]
+    pub(super) fn rebuild_timers(&mut self) {
         let timers = self.conns.iter().filter_map(|(token, conn)| {
-            let at = conn.client.blocked.as_ref()?.next_timer_ms()?;
+            let at = match conn.state {
+                ConnState::Waiting(WaitReason::Rate) => 0,
+                _ => conn.client.blocked.as_ref()?.next_timer_ms()?,
+            };
             Some(Reverse((at, token, conn.client.id)))
         });
         self.timers = timers.collect();
@@ -250,6 +267,7 @@ impl EventLoop {
             self.timers.pop();
             let conn = self.conns.get(token).filter(|conn| conn.client.id == client);
             let Some(blocked) = conn.and_then(|conn| conn.client.blocked.as_ref()) else {
+                self.resume(token, WaitReason::Rate);
                 continue;
             };
             if blocked.deadline_ms.is_some_and(|deadline| deadline <= now) {

@@ -32,6 +32,10 @@ impl EventLoop {
     pub(super) fn cron(&mut self) {
         let now = self.executor.now_ms;
         let hz = ticks_per_second(&self.executor.server.config);
+        if self.next_tick_ms > now + 1000 {
+            // The system clock has been set back.
+            self.rebuild_timers();
+        }
         self.next_tick_ms = now + 1000 / hz;
         self.pending_listeners.append(&mut self.failed_listeners);
         self.send_replies_before_waits();

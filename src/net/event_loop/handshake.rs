@@ -84,7 +84,7 @@ impl EventLoop {
         let names = user_names(&socket.session, server.config.tls_auth_clients_user.get());
         if let Some(account) = names.iter().find_map(|name| server.users.authenticate_trusted(name))
         {
-            conn.client.log_in(account, Credential::Certificate);
+            server.log_in(&mut conn.client, account, Credential::Certificate);
         } else if let Some(name) = names.into_iter().next() {
             let client = describe_client(server, &conn.client.info, self.executor.now_ms);
             server.log_failed_login(DenialKind::Certificate, b"", &name, client);

@@ -694,7 +694,10 @@ impl EventLoop {
         if outcome.stopped.is_none_or(|it| matches!(it, WaitReason::Blocked | WaitReason::Pause)) {
             // Unused records would keep their blocks pinned.
             conn.client.cold_reads = None;
-        } else if matches!(outcome.stopped, Some(WaitReason::Lock | WaitReason::Backpressure)) {
+        } else if matches!(
+            outcome.stopped,
+            Some(WaitReason::Lock | WaitReason::Backpressure | WaitReason::Rate)
+        ) {
             self.executor.release_records(&mut conn.client);
         }
         let Some(reason) = outcome.stopped else {
@@ -704,12 +707,16 @@ impl EventLoop {
             return;
         };
         conn.state = ConnState::Waiting(reason);
-        conn.has_backpressure = matches!(reason, WaitReason::Backpressure | WaitReason::Fence);
+        conn.has_backpressure =
+            matches!(reason, WaitReason::Backpressure | WaitReason::Fence | WaitReason::Rate);
         if matches!(reason, WaitReason::Pause | WaitReason::Completion) {
             // Other clients see it as blocked.
             conn.client.set_flag(ClientFlags::POSTPONED, true);
         }
-        if !matches!(reason, WaitReason::Pause | WaitReason::Blocked | WaitReason::Fence) {
+        if !matches!(
+            reason,
+            WaitReason::Pause | WaitReason::Blocked | WaitReason::Fence | WaitReason::Rate
+        ) {
             self.executor.stats.parked.add(1);
         }
         match reason {
@@ -717,6 +724,7 @@ impl EventLoop {
                 self.parked.push(token);
             }
             WaitReason::Lock | WaitReason::Durability => {}
+            WaitReason::Rate => self.wait_for_turn(token),
             WaitReason::Fence => self.wait_for_fence(token),
             WaitReason::Read => self.queue_reads(token),
             WaitReason::Fiber => self.scheduler.add_waiter(token, had_fiber_turn),

@@ -51,9 +51,12 @@ impl Round {
         let restrictions = Restrictions::of(executor);
         let Some(excluded_flags) = restrictions.excluded_flags() else { return 0 };
         let is_replica = restrictions.contains(Restrictions::REPLICA);
+        let is_single_worker = executor.store().shards.is_single();
+        let mut max = if is_single_worker { WINDOW_MAX } else { MULTI_WORKER_WINDOW_MAX };
+        if executor.server.config.database_limits.is_set() {
+            max = self.limit_window(executor, conns, first, max);
+        }
         let Executor { server, held, stats, .. } = executor;
-        let is_single_worker = server.engine.store.shards.is_single();
-        let max = if is_single_worker { WINDOW_MAX } else { MULTI_WORKER_WINDOW_MAX };
         for &request in self.requests[first..].iter().take(max) {
             let pipeline = &self.pipelines[request.pipeline as usize];
             let client = &conns[pipeline.token].client;
@@ -127,6 +130,25 @@ impl Round {
             }
         }
         self.window.len()
+    }
+
+    /// Returns how many of the `max` requests from `first` on the limits of their databases allow in
+    /// a window.
+    #[cold]
+    fn limit_window(
+        &self,
+        executor: &mut Executor,
+        conns: &ConnTable,
+        first: usize,
+        max: usize,
+    ) -> usize {
+        let commands = self.requests[first..].iter().take(max).map_while(|request| {
+            let pipeline = &self.pipelines[request.pipeline as usize];
+            let command =
+                request.slot.and(request.command).filter(|_| pipeline.stopped.is_none())?;
+            Some((conns[pipeline.token].client.db, command))
+        });
+        executor.find_limited(commands).unwrap_or(max)
     }
 
     /// Runs a window up to its first deferred command, and commits. Returns the number of commands

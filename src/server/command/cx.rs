@@ -66,9 +66,10 @@ impl<'a> Cx<'a> {
     /// Calls a handler. An error takes the place of any reply that the handler has begun.
     #[inline(always)]
     pub fn run(&mut self, handler: RunFn, args: &Args<'_>) -> CommandResult {
-        let (reply_start, balance) = (self.reply.len(), counted_balance());
+        let reply_start = self.reply.len();
+        self.ks.start_balance = Some(counted_balance());
         let result = handler(self, args);
-        self.ks.finish_writes(balance);
+        self.ks.finish_writes();
         if result.as_ref().is_err_and(|error| !matches!(error, CommandError::Replied)) {
             self.reply.truncate(reply_start);
         }

@@ -40,6 +40,8 @@ pub enum CommandError {
     WrongArity(String),
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory,
+    #[error("OOM command not allowed when used memory > 'maxmemory' of database {0}.")]
+    OverQuota(u16),
     #[error("LOADING {0} is loading the dataset in memory")]
     Loading(&'static str),
     #[error(

@@ -39,7 +39,7 @@ pub use heap::Allocator;
 pub use lazy_free::LazyFree;
 pub use os::thread_cpu_seconds;
 pub use signals::is_signal_ignored;
-pub use size_class::size_class;
+pub use size_class::{allocation_bytes, size_class};
 pub use spill::{Extent, SpillArea, SpillWriter};
 pub use system_memory::system_memory_bytes;
 pub use temporary::TemporaryMemory;

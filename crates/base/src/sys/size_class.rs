@@ -13,3 +13,10 @@ pub const fn size_class(len: usize) -> usize {
         }
     }
 }
+
+/// Returns the memory that an allocation of `len` bytes takes. Up to 64 bytes, the server's jemalloc
+/// has finer classes than [`size_class`] relies on.
+#[inline]
+pub const fn allocation_bytes(len: usize) -> usize {
+    if len <= 64 { len.next_multiple_of(8) } else { size_class(len) }
+}

@@ -29,7 +29,9 @@ impl Usage {
         if policy.is_lfu() {
             Some(Self::Frequency(access.frequency(bits) as u8))
         } else {
-            (policy.is_lru() || policy.is_lrm()).then(|| Self::Idle(access.idle_s(bits).into()))
+            // Under `noeviction`, the rule of a database evicts by idle time.
+            (policy.is_lru() || policy.is_lrm() || config.database_limits.is_set())
+                .then(|| Self::Idle(access.idle_s(bits).into()))
         }
     }
 

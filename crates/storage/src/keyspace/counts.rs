@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use tsubame_config::Config;
+
 use super::db::TableId;
 use super::totals::KeyTotals;
 
@@ -20,6 +22,8 @@ pub(super) struct ShardCount {
     keys: [AtomicU64; 2],
     /// The pending bytes of the whole store, for the databases that are created in this shard.
     pub(super) pending_total: Arc<AtomicI64>,
+    /// Says whether they count their memory. `None` in a scratch store.
+    config: Option<Arc<Config>>,
     /// The totals that include these keys, if any, and the number of the shard.
     totals: Option<(Arc<KeyTotals>, usize)>,
 }
@@ -27,9 +31,15 @@ pub(super) struct ShardCount {
 impl ShardCount {
     pub(super) fn new(
         pending_total: Arc<AtomicI64>,
+        config: Option<Arc<Config>>,
         totals: Option<(Arc<KeyTotals>, usize)>,
     ) -> Arc<Self> {
-        Arc::new(Self { keys: Default::default(), pending_total, totals })
+        Arc::new(Self { keys: Default::default(), pending_total, config, totals })
+    }
+
+    /// Returns separate counts for the same shard, which no total includes.
+    pub(super) fn new_staging(&self) -> Arc<Self> {
+        Self::new(self.pending_total.clone(), self.config.clone(), None)
     }
 
     pub(super) fn get(&self, volatile: bool) -> u64 {
@@ -54,18 +64,21 @@ pub(super) struct KeyCounts {
     /// The counts of each group of tables, followed by those of each table. Empty if there is only
     /// one table.
     parts: Box<[Count]>,
+    /// Its shares of [`KeyTotals::memory`] and [`KeyTotals::pending_bytes`].
+    memory: [i64; 2],
     shard: Arc<ShardCount>,
     db: u16,
 }
 
 impl KeyCounts {
     pub(super) fn new(shard: Arc<ShardCount>, db: u16) -> Self {
-        Self { total: [0; 2], parts: Box::default(), shard, db }
+        Self { total: [0; 2], parts: Box::default(), memory: [0; 2], shard, db }
     }
 
     /// Resets the counts for `tables` empty tables.
     pub(super) fn reset(&mut self, tables: usize) {
         self.shard.add(self.db, negated(std::mem::take(&mut self.total)));
+        self.set_memory([0; 2], 0);
         let parts = if tables > 1 { tables.div_ceil(GROUP_SIZE) + tables } else { 0 };
         self.parts = vec![[0; 2]; parts].into();
     }
@@ -74,7 +87,25 @@ impl KeyCounts {
     pub(super) fn move_to(&mut self, shard: Arc<ShardCount>, db: u16) {
         shard.add(db, self.total.map(|count| count as i64));
         self.shard.add(self.db, negated(self.total));
+        let memory = self.memory;
+        self.set_memory([0; 2], 0);
         (self.shard, self.db) = (shard, db);
+        self.set_memory(memory, 0);
+    }
+
+    /// Returns `true` if the database has to count its memory.
+    pub(super) fn includes_memory(&self) -> bool {
+        self.shard.config.as_ref().is_some_and(|config| config.database_limits.is_set())
+    }
+
+    /// Publishes the bytes and the pending bytes, if either has changed by more than `tolerance`.
+    #[inline]
+    pub(super) fn set_memory(&mut self, memory: [i64; 2], tolerance: u64) {
+        let delta = [memory[0] - self.memory[0], memory[1] - self.memory[1]];
+        if delta.iter().any(|delta| delta.unsigned_abs() > tolerance) {
+            self.memory = memory;
+            self.shard.totals.iter().for_each(|(totals, _)| totals.add_memory(self.db, delta));
+        }
     }
 
     #[inline]

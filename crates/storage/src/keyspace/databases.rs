@@ -44,7 +44,7 @@ impl Databases {
 
     /// Creates an empty set with the same layout and a separate total.
     pub(super) fn new_staging(&self) -> Self {
-        Self::new(self.layout, ShardCount::new(self.count.pending_total.clone(), None))
+        Self::new(self.layout, self.count.new_staging())
     }
 
     #[inline]
@@ -175,7 +175,7 @@ mod tests {
         #[test]
         fn only_used_databases_are_stored(ops in vec((0..4, 0u16..6, 0u16..6), 0..60)) {
             let totals = Arc::new(KeyTotals::new(6));
-            let count = ShardCount::new(Arc::default(), Some((totals.clone(), 0)));
+            let count = ShardCount::new(Arc::default(), None, Some((totals.clone(), 0)));
             let mut dbs = Databases::new(Layout::Single, count.clone());
             let (mut model, key) = (BTreeSet::new(), Key::new(b"k"));
             for (op, a, b) in ops {

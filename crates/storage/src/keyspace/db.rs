@@ -8,6 +8,7 @@ use tsubame_types::table::{Pointer, Ref, RefMut, Table, prefetch_line};
 
 use super::compact::{Lap, PendingBytes};
 use super::counts::{KeyCounts, ShardCount};
+use super::db_memory::DbMemory;
 use super::entry::Entry;
 use super::indexes::DbIndexes;
 use super::key::{Key, KeyId};
@@ -68,6 +69,8 @@ pub struct Db {
     /// by eviction.
     pub(super) counts: KeyCounts,
     pub(super) pending: PendingBytes,
+    /// `None` unless `database-limits` is set.
+    pub(super) memory: Option<Box<DbMemory>>,
     /// The progress of the sweeps of compaction.
     pub(super) lap: Lap,
     pub(super) indexes: DbIndexes,
@@ -95,6 +98,7 @@ impl Db {
             keys: 0,
             expiry_stats: ExpiryStats::default(),
             pending: PendingBytes::new(shard.pending_total.clone()),
+            memory: None,
             lap: Lap::default(),
             counts: KeyCounts::new(shard, number),
             indexes: DbIndexes::default(),
@@ -200,6 +204,9 @@ impl Db {
     /// SSD tier, or changes its form.
     #[inline]
     pub(super) fn find_to_move(&mut self, key: &Key<'_>) -> Option<RefMut<'_, Entry>> {
+        if self.memory.is_some() {
+            self.open_charge(key);
+        }
         let is_open = self.pending.is_open(key);
         if !is_open {
             self.close_entry(None);
@@ -240,6 +247,9 @@ impl Db {
         self.allocate();
         self.keys += 1;
         self.pending.replace(0, entry.pending_bytes());
+        if self.memory.is_some() {
+            self.charge_entry(key, &entry);
+        }
         let expiry = entry.expires_at_ms();
         self.expiry_stats.add(expiry);
         self.counts.add(self.table_id(key.slot), 1, expiry.is_some().into());
@@ -266,6 +276,7 @@ impl Db {
         if self.tables.is_empty() {
             self.tables = (0..self.table_count()).map(|_| Table::new()).collect();
             self.counts.reset(self.tables.len());
+            self.memory = self.counts.includes_memory().then(DbMemory::for_empty_db);
         }
     }
 
@@ -278,6 +289,9 @@ impl Db {
             self.listings_on_remove(self.table_id(key.slot), key.hash, &entry);
         }
         self.keys -= 1;
+        if self.memory.is_some() {
+            self.refund_entry(key, &entry);
+        }
         self.counts.add(self.table_id(key.slot), -1, -i64::from(entry.expires_at_ms().is_some()));
         self.expiry_stats.remove(entry.expires_at_ms());
         self.indexes.on_remove(&entry);
@@ -300,6 +314,9 @@ impl Db {
     /// Sets or clears the expiry time of an existing key.
     pub fn set_expiry(&mut self, key: &Key<'_>, expiry: Option<u64>) {
         self.before_write(key);
+        if self.memory.is_some() {
+            self.open_charge(key);
+        }
         let Some(table) = self.table_for_slot_mut(key.slot) else { return };
         let Some(mut entry) = table.find_mut(key.hash, key.bytes) else { return };
         let old = entry.expires_at_ms();
@@ -321,6 +338,7 @@ impl Db {
     pub fn take(&mut self) -> RemovedTables {
         self.keys = 0;
         self.pending.clear();
+        self.memory = None;
         self.lap = Lap::default();
         self.counts.reset(0);
         self.expiry_stats = ExpiryStats::default();
@@ -337,6 +355,10 @@ impl Db {
         let id = self.table_id(slot);
         self.keys -= table.len();
         self.counts.clear_table(id);
+        if let Some(memory) = &mut self.memory {
+            table.iter().for_each(|entry| memory.remove(id, entry.hash(), &entry));
+            self.publish_memory(true);
+        }
         if self.expiry_stats.count > 0 || !self.indexes.is_empty() {
             for entry in table.iter() {
                 self.expiry_stats.remove(entry.expires_at_ms());
@@ -371,10 +393,14 @@ impl Db {
             self.pending.replace(entry.pending_bytes(), 0);
             self.expiry_stats.remove(entry.expires_at_ms());
             self.indexes.on_remove(&entry);
+            if let Some(memory) = &mut self.memory {
+                memory.remove(id, entry.hash(), &entry);
+            }
             on_removed(entry);
         });
         self.keys -= removed_count;
         self.counts.add(id, -(removed_count as i64), -(removed_count as i64));
+        self.publish_memory(false);
         next.cursor
     }
 

@@ -9,7 +9,8 @@ use tsubame_blocklog::Location;
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::Pointer;
 
-use super::db::TableId;
+use super::db::{Db, TableId};
+use super::db_memory::DbMemory;
 use super::entry::{Entry, Residency};
 use super::evict::EvictionOrder;
 use super::immovable::ImmovableValues;
@@ -68,7 +69,7 @@ pub struct DemotionScan<'a> {
     pub demoted_bytes: u64,
     /// Receives the values that must stay in memory.
     pub immovable: &'a mut ImmovableValues,
-    pub eviction_order: EvictionOrder,
+    pub eviction_order: EvictionOrder<'a>,
     /// The hand waits for a long value that a command is using.
     pub is_waiting: bool,
     /// The hand has skipped such a value, so `eligible_bytes` is incomplete.
@@ -103,7 +104,9 @@ impl ClockHand {
             if number != self.db {
                 (self.db, self.table, self.cursor) = (number, 0, 0);
             }
-            let tables = &mut dbs.get_mut(number).tables;
+            let db = dbs.get_mut(number);
+            db.close_charge(0);
+            let Db { tables, memory, .. } = db;
             while remaining > 0
                 && let Some(table) = tables.get_mut(self.table)
             {
@@ -123,7 +126,8 @@ impl ClockHand {
                     if moves_by_nodes(entry, scan.tier) || is_locked && may_be_offloaded(entry) {
                         self.long_values.push(number, entry.key_bytes().into(), entry.mark_idle());
                     } else if !is_locked {
-                        scan.visit((!self.is_in_staged).then_some(number), entry);
+                        let db = (!self.is_in_staged).then_some(number);
+                        DbMemory::track(memory, self.table, entry, |it| scan.visit(db, it));
                     }
                 });
                 self.table += usize::from(self.cursor == 0);

@@ -133,6 +133,7 @@ impl Keyspace<'_> {
                 if let Some(placeholder) = make_placeholder(&entry) {
                     // The shard has already recorded this expiry time.
                     _ = shard_db.insert(&key, placeholder);
+                    shard_db.charge_placeholder(&key, &entry);
                 }
                 entries.push(DetachedEntry { db, name_index: name, entry });
             }

@@ -8,12 +8,13 @@ use std::sync::atomic::Ordering;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use smallvec::SmallVec;
-use tsubame_config::{Config, MaxmemoryPolicy};
+use tsubame_base::shard::ShardSet;
+use tsubame_config::{Config, EvictionRule, MaxmemoryPolicy};
 use tsubame_types::table::{Ref, prefetch_line};
 
 use super::access::AccessClock;
 use super::counts::find_rank;
-use super::db::TableId;
+use super::db::{Db, TableId};
 use super::entry::Entry;
 use super::events::NotifyClass;
 use super::key::{Key, KeyId};
@@ -31,6 +32,41 @@ const SIZE_SAMPLES: usize = 5;
 /// The keys are *evenly spread* if no shard has more than this multiple of the average.
 const SKEW_FACTOR_MAX: u64 = 4;
 
+/// The locked keys of a shard that are examined to estimate how many of them are eligible.
+const LOCKED_SAMPLES: usize = 8;
+
+/// The keys that an eviction cycle chooses from, and their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EvictionScope {
+    pub policy: MaxmemoryPolicy,
+    /// The database that exceeds its quota, or `None` for all databases.
+    pub db: Option<u16>,
+    /// Databases can have rules of their own, so the key counts of the shards do not apply.
+    pub has_rules: bool,
+}
+
+impl EvictionScope {
+    #[inline]
+    pub fn new(config: &Config, db: Option<u16>) -> Self {
+        let has_rules = db.is_some() || config.database_limits.is_set();
+        Self { policy: config.maxmemory_policy.get(), db, has_rules }
+    }
+
+    /// Returns the databases that have eligible keys.
+    pub fn eligible_dbs(self, store: &Store) -> impl Iterator<Item = u16> {
+        self.db.map_or(0..store.databases(), |db| db..db + 1).filter(move |db| {
+            let has_keys = |volatile| store.totals.get(*db, volatile) > 0;
+            has_keys(false) && needs_expiry(store.config.eviction_rule(*db)).is_some_and(has_keys)
+        })
+    }
+}
+
+/// Returns whether only keys with an expiry time are eligible, or `None` if no key is.
+#[inline]
+fn needs_expiry(rule: EvictionRule) -> Option<bool> {
+    (rule != EvictionRule::None).then_some(rule == EvictionRule::Volatile)
+}
+
 /// A recent count of the evictable keys in each shard.
 #[derive(Debug, Default)]
 pub struct EvictableCounts {
@@ -43,31 +79,57 @@ pub struct EvictableCounts {
 }
 
 impl EvictableCounts {
-    /// Recounts the keys. `importing` returns how many keys of a shard belong to slots that are
-    /// being imported.
+    /// Recounts the keys. `count_latched` returns [`Keyspace::count_eligible`] for a shard, or `None`
+    /// if it is busy. Only rules of databases and importing slots need that.
     pub fn refresh(
         &mut self,
         store: &Store,
-        volatile: bool,
-        mut importing: impl FnMut(usize) -> u64,
+        scope: EvictionScope,
+        mut count_latched: impl FnMut(usize) -> Option<(u64, u64)>,
     ) {
-        let (mut sum, is_importing) = (0, store.importing.has_any());
-        self.sums.clear();
-        self.largest = 0;
-        self.sums.extend(store.counts.iter().enumerate().map(|(shard, count)| {
-            let hidden = if is_importing { importing(shard) } else { 0 };
-            let keys = count.get(volatile).saturating_sub(hidden);
-            self.largest = self.largest.max(keys);
-            sum += keys;
-            sum
-        }));
+        let published = |shard: usize| store.counts[shard].get(scope.policy.is_volatile());
+        self.sums.resize(store.counts.len(), 0);
+        if scope.has_rules {
+            let (mut shards, mut locked) = (ShardSet::EMPTY, 0);
+            scope
+                .eligible_dbs(store)
+                .for_each(|db| shards.insert_all(&store.totals.occupied(db).load()));
+            self.recount(|shard, old| {
+                let counts =
+                    if shards.contains(shard) { count_latched(shard) } else { Some((0, 0)) };
+                // A busy shard must not seem to be empty.
+                let (keys, locked_keys) = counts.unwrap_or((old.max(1), 0));
+                locked += locked_keys;
+                keys
+            });
+            self.locked = locked;
+        } else if store.importing.has_any() {
+            self.recount(|shard, _| count_latched(shard).map_or(published(shard), |it| it.0));
+        } else {
+            self.recount(|shard, _| published(shard));
+        }
     }
 
-    /// Recounts only the locked keys.
+    /// `count` receives each shard and its previous count.
+    fn recount(&mut self, mut count: impl FnMut(usize, u64) -> u64) {
+        let (mut sum, mut old_sum, mut largest) = (0, 0, 0);
+        for (shard, stored) in self.sums.iter_mut().enumerate() {
+            let keys = count(shard, *stored - old_sum);
+            (largest, sum) = (keys.max(largest), sum + keys);
+            old_sum = std::mem::replace(stored, sum);
+        }
+        self.largest = largest;
+    }
+
+    /// Recounts only the locked keys. With rules, this can only lower their number.
     #[inline]
-    pub fn refresh_locked(&mut self, store: &Store, volatile: bool) {
-        let LockedCounts { keys, volatile: volatile_keys } = &store.locked_counts;
-        self.locked = if volatile { volatile_keys } else { keys }.load(Ordering::Relaxed) as u64;
+    pub fn refresh_locked(&mut self, store: &Store, scope: EvictionScope) {
+        let LockedCounts { keys, volatile } = &store.locked_counts;
+        self.locked = match scope.policy.is_volatile() {
+            _ if scope.has_rules => self.locked.min(keys.load(Ordering::Relaxed) as u64),
+            true => volatile.load(Ordering::Relaxed) as u64,
+            false => keys.load(Ordering::Relaxed) as u64,
+        };
     }
 
     pub fn total(&self) -> u64 {
@@ -160,36 +222,46 @@ impl EvictionPool {
     }
 }
 
-/// Returns the eviction score, or `None` if the key is not eligible. Higher scores are evicted
-/// first. A score falls only if the key is accessed or changed.
-fn score(policy: MaxmemoryPolicy, access: AccessClock, entry: &Entry) -> Option<u64> {
-    if policy.is_volatile() && entry.expires_at_ms().is_none() {
-        return None;
-    }
-    Some(match policy {
-        MaxmemoryPolicy::VolatileTtl => u64::MAX - entry.expires_at_ms()?,
+/// Returns the eviction score of an eligible key. Higher scores are evicted first. A score falls only
+/// if the key is accessed or changed.
+#[inline]
+fn score(policy: MaxmemoryPolicy, access: AccessClock, entry: &Entry) -> u64 {
+    // An expiry time has 63 bits, so under `volatile-ttl` the keys without one come last.
+    let idleness = || u64::MAX / 2 - access.last_used_s(entry.access());
+    match policy {
+        MaxmemoryPolicy::VolatileTtl => {
+            entry.expires_at_ms().map_or_else(idleness, |at| u64::MAX - at)
+        }
         _ if policy.is_lfu() => u64::from(255 - access.frequency(entry.access()).min(255)),
         _ if policy.is_random() => 0,
-        _ => u64::MAX - access.last_used_s(entry.access()),
-    })
+        _ => idleness(),
+    }
 }
 
-/// The order in which `maxmemory-policy` evicts keys at one point in time.
+/// Returns `true` if the rule of database `db` allows the eviction of an entry.
+#[inline]
+fn is_eligible(config: &Config, db: u16, entry: &Entry) -> bool {
+    needs_expiry(config.eviction_rule(db))
+        .is_some_and(|needs| !needs || entry.expires_at_ms().is_some())
+}
+
+/// The order in which keys are evicted at one point in time.
 #[derive(Clone, Copy)]
-pub struct EvictionOrder {
-    policy: MaxmemoryPolicy,
+pub struct EvictionOrder<'a> {
+    config: &'a Config,
     access: AccessClock,
 }
 
-impl EvictionOrder {
-    pub fn new(config: &Config, now_ms: u64) -> Self {
-        Self { policy: config.maxmemory_policy.get(), access: AccessClock::new(now_ms, config) }
+impl<'a> EvictionOrder<'a> {
+    pub fn new(config: &'a Config, now_ms: u64) -> Self {
+        Self { config, access: AccessClock::new(now_ms, config) }
     }
 
     /// Returns `None` if the key is not eligible.
     pub(super) fn candidate(self, db: u16, entry: &Entry) -> Option<EvictionCandidate> {
         let Key { hash, slot, .. } = Key::new(entry.key_bytes());
-        Some(EvictionCandidate { score: score(self.policy, self.access, entry)?, db, slot, hash })
+        let score = score(self.config.maxmemory_policy.get(), self.access, entry);
+        is_eligible(self.config, db, entry).then_some(EvictionCandidate { score, db, slot, hash })
     }
 }
 
@@ -199,22 +271,22 @@ impl Keyspace<'_> {
     pub fn sample_for_eviction(
         &mut self,
         shards: &[usize],
-        policy: MaxmemoryPolicy,
+        scope: EvictionScope,
         pool: &mut EvictionPool,
         rng: &mut SmallRng,
     ) -> bool {
-        let (access, volatile) = (self.access_clock(), policy.is_volatile());
+        let access = self.access_clock();
         let mut offer = |db: u16, entry: &Entry| {
-            let Some(score) = score(policy, access, entry) else { return };
+            let score = score(scope.policy, access, entry);
             if pool.would_accept(score) {
                 let Key { hash, slot, .. } = Key::new(entry.key_bytes());
                 pool.add(EvictionCandidate { score, db, slot, hash });
             }
         };
         let mut all_sampled = true;
-        let mut dense = SmallVec::<[(usize, u16, TableId); 20]>::new();
+        let mut dense = SmallVec::<[(usize, u16, TableId, bool); 20]>::new();
         for &shard in shards {
-            let Some((db, table)) = self.sample_table(shard, volatile, rng) else {
+            let Some((db, table, volatile)) = self.sample_table(shard, scope, rng) else {
                 all_sampled = false;
                 continue;
             };
@@ -222,14 +294,14 @@ impl Keyspace<'_> {
             if shard_db.counts.in_table(table, volatile) * DENSE_RATIO
                 >= shard_db.counts.in_table(table, false)
             {
-                dense.push((shard, db, table));
+                dense.push((shard, db, table, volatile));
             } else if let Some(entry) = shard_db.tables[table].random_expiring(rng) {
                 offer(db, &entry);
             }
         }
         // Prefetch all entries before reading any, so that the cache misses overlap.
         let mut entries = SmallVec::<[(u16, Ref<'_, Entry>); 20]>::new();
-        for (shard, db, table) in dense {
+        for (shard, db, table, volatile) in dense {
             let table = &self.shard(shard).db(db).tables[table];
             let mut draws = std::iter::from_fn(|| table.random(rng));
             if let Some(entry) = draws.find(|entry| !volatile || entry.expires_at_ms().is_some()) {
@@ -241,13 +313,16 @@ impl Keyspace<'_> {
         all_sampled
     }
 
-    /// Returns the number of keys in a latched shard that belong to importing slots.
-    pub fn importing_keys(&self, shard: usize, volatile: bool) -> u64 {
-        let shards = self.store.shards.count();
-        let dbs = || self.shard(shard).dbs().values().filter(|db| !db.is_empty());
-        let tables = self.store.importing.iter_shard(shard, shards);
-        let tables = tables.map(|slot| usize::from(slot) / shards);
-        tables.flat_map(|table| dbs().map(move |db| db.counts.in_table(table, volatile))).sum()
+    /// Returns the number of eligible keys in a latched shard, and about how many of them are locked.
+    pub fn count_eligible(&self, shard: usize, scope: EvictionScope) -> (u64, u64) {
+        let (locks, mut keys, mut locked) = (&self.shard(shard).locked, 0, 0);
+        for (number, db, volatile) in self.eligible_parts(shard, scope) {
+            keys += self.eligible_keys(shard, db, volatile);
+            let entries =
+                locks.keys().take(LOCKED_SAMPLES).filter_map(|it| db.find_hash(it.slot, it.hash));
+            locked += entries.filter(|it| is_eligible(&self.store.config, number, it)).count();
+        }
+        (keys, (locked * locks.keys().len().max(LOCKED_SAMPLES) / LOCKED_SAMPLES) as u64)
     }
 
     /// Checks whether a candidate can still be evicted. Its shard must be latched.
@@ -261,8 +336,12 @@ impl Keyspace<'_> {
             return CandidateState::Stale;
         }
         let shard = self.shard(self.store.shards.of_slot(slot));
+        let config = &*self.store.config;
         match shard.db(db).find_hash(slot, hash) {
-            Some(entry) if score(policy, self.access_clock(), &entry) >= Some(candidate.score) => {
+            Some(entry)
+                if config.read_committed(|| is_eligible(config, db, &entry)) == Some(true)
+                    && score(policy, self.access_clock(), &entry) >= candidate.score =>
+            {
                 CandidateState::Evictable(entry.obj().map_or(0, |obj| obj.heap_bytes(SIZE_SAMPLES)))
             }
             _ => CandidateState::Stale,
@@ -293,31 +372,75 @@ impl Keyspace<'_> {
         Some(entry)
     }
 
-    /// Picks a database and a table of a latched shard, in proportion to their eligible keys.
+    /// Picks a database and a table of a latched shard, in proportion to their eligible keys. Also
+    /// returns whether only its keys with an expiry time are eligible.
+    #[inline]
     fn sample_table(
         &self,
         shard: usize,
-        volatile: bool,
+        scope: EvictionScope,
         rng: &mut impl Rng,
-    ) -> Option<(u16, TableId)> {
-        let dbs = self.shard(shard).dbs();
-        let is_importing = self.store.importing.has_any();
-        let importing = if is_importing { self.importing_keys(shard, volatile) } else { 0 };
-        let total = self.store.counts[shard].get(volatile) - importing;
-        let mut rank = (total > 0).then(|| rng.random_range(0..total))?;
-        if importing == 0 {
-            return dbs.iter().find_map(|(db, shard_db)| {
-                find_rank(std::iter::once(shard_db.counts.total(volatile)), &mut rank)?;
-                Some((db, shard_db.counts.table_of_rank(rank, volatile)))
-            });
+    ) -> Option<(u16, TableId, bool)> {
+        if scope.has_rules || self.store.importing.has_any() {
+            return self.sample_eligible_table(shard, scope, rng);
         }
-        dbs.iter().find_map(|(db, shard_db)| {
-            let tables = (0..shard_db.tables.len()).map(|table| {
-                let is_eligible = !self.store.is_table_importing(shard, table);
-                if is_eligible { shard_db.counts.in_table(table, volatile) } else { 0 }
-            });
-            Some((db, find_rank(tables, &mut rank)?))
+        let volatile = scope.policy.is_volatile();
+        let total = self.store.counts[shard].get(volatile);
+        let mut rank = (total > 0).then(|| rng.random_range(0..total))?;
+        self.shard(shard).dbs().iter().find_map(|(number, db)| {
+            find_rank(std::iter::once(db.counts.total(volatile)), &mut rank)?;
+            Some((number, db.counts.table_of_rank(rank, volatile), volatile))
         })
+    }
+
+    /// Like [`Keyspace::sample_table`], if the key counts of the shard include ineligible keys.
+    #[inline(never)]
+    fn sample_eligible_table(
+        &self,
+        shard: usize,
+        scope: EvictionScope,
+        rng: &mut impl Rng,
+    ) -> Option<(u16, TableId, bool)> {
+        let parts: SmallVec<[_; 8]> = self.eligible_parts(shard, scope).collect();
+        let counts =
+            || parts.iter().map(|(_, db, volatile)| self.eligible_keys(shard, db, *volatile));
+        let total: u64 = counts().sum();
+        let mut rank = (total > 0).then(|| rng.random_range(0..total))?;
+        let (number, db, volatile) = parts[find_rank(counts(), &mut rank)?];
+        if !self.store.importing.has_any() {
+            return Some((number, db.counts.table_of_rank(rank, volatile), volatile));
+        }
+        let tables = (0..db.tables.len()).map(|table| {
+            let is_eligible = !self.store.is_table_importing(shard, table);
+            if is_eligible { db.counts.in_table(table, volatile) } else { 0 }
+        });
+        Some((number, find_rank(tables, &mut rank)?, volatile))
+    }
+
+    /// Returns the databases of a latched shard that may have eligible keys, each with whether those
+    /// need an expiry time.
+    fn eligible_parts(
+        &self,
+        shard: usize,
+        scope: EvictionScope,
+    ) -> impl Iterator<Item = (u16, &Db, bool)> {
+        let dbs = self.shard(shard).dbs().iter_from(scope.db.unwrap_or(0));
+        dbs.take_while(move |(number, _)| scope.db.is_none_or(|db| db == *number))
+            .filter(|(_, db)| !db.is_empty())
+            .filter_map(|(number, db)| {
+                Some((number, db, needs_expiry(self.store.config.eviction_rule(number))?))
+            })
+    }
+
+    /// Returns the keys of a database in a shard, without those of importing slots.
+    fn eligible_keys(&self, shard: usize, db: &Db, volatile: bool) -> u64 {
+        let (shards, mut keys) = (self.store.shards.count(), db.counts.total(volatile));
+        if self.store.importing.has_any() {
+            for slot in self.store.importing.iter_shard(shard, shards) {
+                keys -= db.counts.in_table(usize::from(slot) / shards, volatile);
+            }
+        }
+        keys
     }
 }
 

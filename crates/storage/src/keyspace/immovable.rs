@@ -47,7 +47,13 @@ pub struct ImmovableValues {
 
 impl ImmovableValues {
     /// Adds the value of an entry in database `db`, and marks it as idle.
-    pub(super) fn add(&mut self, db: u16, entry: &mut Entry, bytes: usize, order: EvictionOrder) {
+    pub(super) fn add(
+        &mut self,
+        db: u16,
+        entry: &mut Entry,
+        bytes: usize,
+        order: EvictionOrder<'_>,
+    ) {
         self.bytes += bytes as u64;
         if bytes >= CANDIDATE_BYTES_MIN
             && let Some(candidate) = order.candidate(db, entry)

@@ -114,6 +114,10 @@ impl LockSet {
 }
 
 impl LockedKeys {
+    pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = KeyId> {
+        self.0.iter().map(|(hash, lock)| KeyId { hash: *hash, slot: lock.slot })
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

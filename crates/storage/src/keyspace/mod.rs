@@ -12,6 +12,7 @@ mod compact;
 mod counts;
 mod databases;
 mod db;
+mod db_memory;
 mod defrag;
 mod demotion;
 mod detached;
@@ -66,7 +67,9 @@ pub use entry::{
     pending_list_bytes,
 };
 pub use events::{Event, Invalidation, NotifyClass, Subkeys};
-pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionOrder, EvictionPool};
+pub use evict::{
+    CandidateState, EvictableCounts, EvictionCandidate, EvictionOrder, EvictionPool, EvictionScope,
+};
 pub use expire::{ExpiryPolicy, VolatileCounts};
 pub use fields::may_have_field_ttls;
 pub use immovable::{ImmovableValue, ImmovableValues};

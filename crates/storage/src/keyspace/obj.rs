@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::value::{digest_list, digest_stream};
 use tsubame_base::shared_bytes::{SHARED_BYTES_MIN, SharedBytes};
+use tsubame_base::sys::allocation_bytes;
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 use tsubame_types::hash::Hash;
 use tsubame_types::list::List;
@@ -143,7 +144,7 @@ impl Obj {
         dispatch!(&*self,
             value => Value::heap_bytes(value, samples),
             Self::Int(_) => 0,
-            Self::Raw(bytes) => bytes.capacity(),
+            Self::Raw(bytes) => allocation_bytes(bytes.capacity()),
             Self::Long(bytes) => bytes.heap_bytes()
         )
     }

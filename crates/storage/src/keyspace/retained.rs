@@ -80,26 +80,30 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Must be called after each command handler, under the same latches. `start_balance` is the
-    /// result of `counted_balance` before the handler, which may build a new version of a value
-    /// before it stores that.
+    /// Must be called after each command handler, under the same latches.
     #[inline]
-    pub fn finish_writes(&mut self, start_balance: i64) {
+    pub fn finish_writes(&mut self) {
         if !self.effects.indexed_writes.is_empty() {
             let has_changed = self.index_writes();
             debug_assert!(!has_changed, "a command has not reported a change of an indexed value");
         }
         if !self.effects.measured_writes.is_empty() {
-            self.report_measured_writes(start_balance);
+            self.report_measured_writes();
         }
     }
 
+    /// Returns the bytes that the running command has allocated and not freed. It may build a new
+    /// version of a value before it looks up the old one.
+    pub(super) fn command_growth(&self) -> i64 {
+        self.start_balance.map_or(0, |start| counted_balance() - start)
+    }
+
     #[cold]
-    fn report_measured_writes(&mut self, start_balance: i64) {
+    fn report_measured_writes(&mut self) {
         let writes = std::mem::take(&mut self.effects.measured_writes);
         let own_bytes = writes.capacity() * size_of::<MeasuredWrite>()
             + writes.iter().map(|write| write.key.len()).sum::<usize>();
-        let share = (counted_balance() - start_balance - own_bytes as i64) / writes.len() as i64;
+        let share = (self.command_growth() - own_bytes as i64) / writes.len() as i64;
         for MeasuredWrite { db, key, measurement } in writes {
             let key = Key::new(&key);
             if self.is_latched(&key)

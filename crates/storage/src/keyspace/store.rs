@@ -93,7 +93,11 @@ impl Store {
         let totals = Arc::new(KeyTotals::new(if has_totals { databases } else { 0 }));
         let counts = Box::from_iter((0..count).map(|shard| {
             let totals = has_totals.then(|| (totals.clone(), shard));
-            ShardCount::new(compaction.pending_total.clone(), totals)
+            ShardCount::new(
+                compaction.pending_total.clone(),
+                has_totals.then(|| config.clone()),
+                totals,
+            )
         }));
         let shards = Shards::new(count, latching_threads == 1, |shard| {
             ShardData::new(layout, counts[shard].clone())

@@ -21,6 +21,8 @@ thread_local! {
 pub struct KeyTotals {
     /// For each database, all keys and those with an expiry time.
     counts: Box<[[AtomicI64; 2]]>,
+    /// For each database, its memory and its pending bytes. Neither waits for a commit.
+    memory: Box<[[AtomicI64; 2]]>,
     /// The numbers of groups that have begun and ended. See [`KeyTotals::begin_group`].
     groups: [AtomicU64; 2],
     occupied: [ShardHints; DB_CLASSES as usize],
@@ -46,14 +48,34 @@ pub struct CountChanges {
 impl KeyTotals {
     pub(super) fn new(databases: u16) -> Self {
         let (groups, occupied, blocking) = Default::default();
-        let counts = (0..databases).map(|_| Default::default()).collect();
-        Self { counts, groups, occupied, blocking }
+        let zeros = || (0..databases).map(|_| Default::default()).collect();
+        Self { counts: zeros(), memory: zeros(), groups, occupied, blocking }
     }
 
     /// Returns the committed number of keys in a database, or of those with an expiry time.
     #[inline]
     pub fn get(&self, db: u16, volatile: bool) -> usize {
         self.counts[usize::from(db)][usize::from(volatile)].load(Ordering::SeqCst).max(0) as usize
+    }
+
+    /// Returns the bytes of the keys and values of a database, or 0 unless `database-limits` is set.
+    #[inline]
+    pub fn memory(&self, db: u16) -> u64 {
+        self.memory[usize::from(db)][0].load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Returns the part of [`KeyTotals::memory`] that compaction has not tried yet.
+    #[inline]
+    pub fn pending_bytes(&self, db: u16) -> u64 {
+        self.memory[usize::from(db)][1].load(Ordering::Relaxed).max(0) as u64
+    }
+
+    pub(super) fn add_memory(&self, db: u16, delta: [i64; 2]) {
+        for (total, delta) in self.memory[usize::from(db)].iter().zip(delta) {
+            if delta != 0 {
+                total.fetch_add(delta, Ordering::Relaxed);
+            }
+        }
     }
 
     /// Returns the number of keys in a database, or `None` during a group.

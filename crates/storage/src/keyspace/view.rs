@@ -157,6 +157,8 @@ pub struct Keyspace<'a> {
     next_hint: Cell<usize>,
     /// The hash of the key for which the command has last created a collection.
     pub(super) created_hash: u64,
+    /// The result of `counted_balance` before the handler of the running command.
+    pub start_balance: Option<i64>,
 }
 
 impl<'a> Keyspace<'a> {
@@ -181,6 +183,7 @@ impl<'a> Keyspace<'a> {
             no_touch: false,
             writer_id: 0,
             request: None,
+            start_balance: None,
             created_hash: 0,
             hints: &[],
             next_hint: Cell::new(0),
@@ -202,6 +205,7 @@ impl<'a> Keyspace<'a> {
             no_touch: self.no_touch,
             writer_id: self.writer_id,
             request: self.request,
+            start_balance: self.start_balance,
             created_hash: 0,
             hints: &[],
             next_hint: Cell::new(0),

@@ -47,16 +47,8 @@ fn data_limit(member: &Member) -> Option<u64> {
     limit(member).filter(|_| !member.is_tiered())
 }
 
-/// Returns the memory that counts towards `maxmemory`.
-fn counted_bytes(member: &Member) -> u64 {
-    member
-        .info
-        .number("used_memory")
-        .saturating_sub(member.info.number("mem_not_counted_for_evict"))
-}
-
 fn check_promotion(primary: &Member, replica: &Member) -> Result<()> {
-    let (own, other) = (counted_bytes(replica), counted_bytes(primary));
+    let (own, other) = (replica.counted_bytes(), primary.counted_bytes());
     // The replica may not have synchronized yet.
     let cold_bytes = if replica.is_tiered() { 0 } else { primary.tiered_bytes() };
     let needed = own.max(other + cold_bytes);
@@ -73,7 +65,7 @@ fn check_promotion(primary: &Member, replica: &Member) -> Result<()> {
 
 /// Checks that `NOEVICT` protects the shard of `target`.
 fn check_target(members: &[Member], source: &Member, target: &Member) -> Result<()> {
-    let evicts = limit(target).is_some() && target.info.text("maxmemory_policy") != "noeviction";
+    let evicts = limit(target).is_some() && target.may_evict();
     if evicts && !supports_noevict(source, target) {
         return refuse(format!(
             "{} may evict keys, which only a migration between Tsubame nodes can prevent. Set its \
@@ -124,7 +116,7 @@ async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
         let needed = growth[at]
             + match plan.detached.contains(&at) {
                 true => member.info.number("used_memory_startup") as f64,
-                false => counted_bytes(member) as f64 - expected_saving(member),
+                false => member.counted_bytes() as f64 - expected_saving(member),
             };
         if needed > import_memory_max(limit) as f64 {
             return refuse(format!(

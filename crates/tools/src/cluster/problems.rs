@@ -274,8 +274,6 @@ impl Diagnosis<'_> {
         let info = &member.info;
         let has_failed = |field| info.text(field) == "err";
         let reaches = |value, limit| (1..=value).contains(&info.number(limit));
-        let counted_bytes =
-            info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"));
         let available = info.text("dir_available_bytes").parse::<u64>();
         let check_disk = "Free or repair its disk. Its log has the error";
         let add_memory = self.pick(
@@ -305,9 +303,9 @@ impl Diagnosis<'_> {
                 "Reduce the load on its disk, or choose others with `tsubame cluster voters`",
             ),
             (
-                info.text("maxmemory_policy") == "noeviction"
+                !member.may_evict()
                     && !member.is_tiered()
-                    && reaches(counted_bytes, "maxmemory"),
+                    && reaches(member.counted_bytes(), "maxmemory"),
                 "has reached maxmemory and refuses writes",
                 add_memory,
             ),

@@ -101,6 +101,19 @@ impl Member {
         self.info.number("master_repl_offset")
     }
 
+    /// Returns the memory that counts towards `maxmemory`.
+    pub(crate) fn counted_bytes(&self) -> u64 {
+        self.info
+            .number("used_memory")
+            .saturating_sub(self.info.number("mem_not_counted_for_evict"))
+    }
+
+    /// Returns `true` if the node evicts keys of any database at `maxmemory`.
+    pub(crate) fn may_evict(&self) -> bool {
+        self.info.text("maxmemory_policy") != "noeviction"
+            || self.info.number("evictable_databases") > 0
+    }
+
     pub(crate) fn is_tiered(&self) -> bool {
         self.info.number("tiered_enabled") == 1
     }

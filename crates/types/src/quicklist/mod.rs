@@ -634,11 +634,9 @@ impl Quicklist {
     pub(super) fn heap_bytes(&self, samples: usize) -> usize {
         let deque = self.nodes.capacity() * size_of::<Node>();
         let sampled = if samples == 0 { self.nodes.len() } else { samples.min(self.nodes.len()) };
-        // The ends of a list with stored or compressed nodes are not typical of it.
-        let is_uneven = self.may_have_stored_nodes || self.has_compressed_nodes;
-        let step = if is_uneven { self.nodes.len() / sampled.max(1) } else { 1 };
-        let nodes = self.nodes.iter().skip(step / 2).step_by(step.max(1));
-        let bytes: usize = nodes.take(sampled).map(Node::heap_bytes).sum();
+        // The ends of a list are not typical of it, so the samples are spread evenly.
+        let node = |index: usize| &self.nodes[(2 * index + 1) * self.nodes.len() / (2 * sampled)];
+        let bytes: usize = (0..sampled).map(|index| node(index).heap_bytes()).sum();
         deque + bytes * self.nodes.len() / sampled.max(1)
     }
 

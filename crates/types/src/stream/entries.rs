@@ -110,20 +110,25 @@ impl Entries {
         radix::node_count(self.nodes.keys().copied())
     }
 
-    /// Returns the heap usage in bytes, estimated from the first `samples` nodes.
+    /// Returns the heap usage in bytes, estimated from `samples` nodes that are spread evenly.
     pub fn heap_bytes(&self, samples: usize) -> usize {
         let count = self.nodes.len();
         let sampled = count.min(samples);
-        let is_uneven = self.may_have_stored_nodes || self.pending.is_some();
         let bytes: usize = match (self.nodes.keys().next(), self.nodes.keys().next_back()) {
-            // The ends of a stream with stored or compressed nodes are not typical of it.
-            (Some(first), Some(last)) if is_uneven && sampled < count => {
+            // Skipping this many nodes would take longer than a search for each sample.
+            (Some(first), Some(last)) if sampled < count / 64 => {
                 let step = (last.to_bits() - first.to_bits()) / (sampled as u128 + 1);
                 let id = |index| StreamId::from_bits(first.to_bits() + index as u128 * step);
                 let slots = (1..=sampled).filter_map(|index| self.nodes.range(id(index)..).next());
                 slots.map(|(_, slot)| slot.heap_bytes()).sum()
             }
-            _ => self.nodes.values().take(sampled).map(NodeSlot::heap_bytes).sum(),
+            _ => {
+                let (mut slots, mut next) = (self.nodes.values(), 0);
+                let positions = (0..sampled).map(|index| (2 * index + 1) * count / (2 * sampled));
+                let samples =
+                    positions.filter_map(|at| slots.nth(at - std::mem::replace(&mut next, at + 1)));
+                samples.map(NodeSlot::heap_bytes).sum()
+            }
         };
         let estimate = (bytes as u64 * count as u64).checked_div(sampled as u64);
         estimate.unwrap_or(0) as usize + super::btree_bytes::<(StreamId, NodeSlot)>(count)

@@ -2,11 +2,12 @@
 
 use std::sync::LazyLock;
 
-use tsubame_storage::keyspace::TemplateStats;
+use tsubame_config::Choice;
+use tsubame_storage::keyspace::{EvictionScope, TemplateStats};
 use tsubame_storage::stats::human_bytes;
 use tsubame_types::node_compression::NodeStats;
 
-use super::{InfoWriter, sections};
+use super::InfoWriter;
 use crate::server::{LogMemory, Server};
 
 static SYSTEM_MEMORY_BYTES: LazyLock<u64> = LazyLock::new(tsubame_base::sys::system_memory_bytes);
@@ -49,7 +50,14 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("used_memory_functions", function_bytes);
     write_bytes(out, "used_memory_scripts", (cache.bytes + function_bytes) as u64);
     write_bytes(out, "maxmemory", server.config.maxmemory.get());
-    out.field("maxmemory_policy", sections::policy_name(server.config.maxmemory_policy.get()));
+    let config = &server.config;
+    // Job queues read this field, and warn if their keys can be evicted.
+    let policy = out.db.map_or(config.maxmemory_policy.get(), |db| config.eviction_policy(db));
+    out.field("maxmemory_policy", policy.word());
+    if config.database_limits.is_set() {
+        let scope = EvictionScope::new(config, None);
+        out.field("evictable_databases", scope.eligible_dbs(&server.engine.store).count());
+    }
     write_ratio(out, "allocator_frag", used.allocated + used.fragmented, used.allocated);
     write_ratio(out, "allocator_rss", used.resident, used.active);
     write_ratio(out, "rss_overhead", used.rss, used.resident);

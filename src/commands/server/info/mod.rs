@@ -1,6 +1,7 @@
 //! INFO: server information and statistics, organized in sections.
 
 mod commands;
+mod databases;
 mod key_sizes;
 mod memory;
 mod sections;
@@ -63,6 +64,7 @@ static SECTIONS: &[Section] = &[
     section("persistence", true, sections::persistence),
     section("backup", false, sections::backup),
     section("tiered", false, tiered::tiered),
+    section("databases", false, databases::databases),
     section("threads", false, sections::threads),
     section("stats", true, stats::stats),
     section("replication", true, sections::replication),
@@ -90,6 +92,8 @@ const REPLY_CAPACITY: usize = 8 * 1024;
 /// Builds the INFO text and holds the data that the sections report.
 struct InfoWriter<'a> {
     server: &'a Server,
+    /// The database of the client, if a client is asking.
+    db: Option<u16>,
     /// The key counts per database. Empty unless the keyspace section is requested.
     keys: &'a KeyCounts,
     /// Zero unless the clients section is requested.
@@ -143,8 +147,15 @@ pub(crate) fn render_sections(
 ) -> String {
     let KeyspaceCounts { keys, blocking_keys, key_sizes } = counts;
     let (now_ms, text) = (unix_ms(), String::new());
-    let mut out =
-        InfoWriter { server, keys, blocking_keys: *blocking_keys, key_sizes, now_ms, text };
+    let mut out = InfoWriter {
+        server,
+        db: None,
+        keys,
+        blocking_keys: *blocking_keys,
+        key_sizes,
+        now_ms,
+        text,
+    };
     for section in SECTIONS.iter().filter(|section| sections.contains(&section.name)) {
         (section.write)(&mut out);
     }
@@ -188,7 +199,8 @@ fn info(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let KeyspaceCounts { keys, blocking_keys, key_sizes } = &collect_counts(cx, &is_selected)?;
     let (server, now_ms, blocking_keys) = (cx.server, cx.now_ms, *blocking_keys);
     let text = String::with_capacity(REPLY_CAPACITY);
-    let mut out = InfoWriter { server, keys, blocking_keys, key_sizes, now_ms, text };
+    let mut out =
+        InfoWriter { server, db: Some(cx.db), keys, blocking_keys, key_sizes, now_ms, text };
     for section in SECTIONS.iter().filter(|section| is_selected(section)) {
         (section.write)(&mut out);
     }

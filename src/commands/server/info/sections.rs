@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tsubame_base::sys::{cpu_seconds, monotonic_ms, thread_cpu_seconds, unix_us};
-use tsubame_config::{Choice, MaxmemoryPolicy, Supervised, TSUBAME_VERSION, VALKEY_VERSION};
+use tsubame_config::{Choice, Supervised, TSUBAME_VERSION, VALKEY_VERSION};
 
 use super::InfoWriter;
 use crate::backup::Backup;
@@ -472,9 +472,4 @@ pub(super) fn keyspace(out: &mut InfoWriter<'_>) {
         );
         out.field(format!("db{db}"), line);
     }
-}
-
-/// Returns the name of an eviction policy, for the memory section.
-pub(super) fn policy_name(policy: MaxmemoryPolicy) -> &'static str {
-    policy.word()
 }

@@ -190,7 +190,19 @@ impl Keyspace<'_> {
         {
             self.compact(key);
         }
-        self.db_for_key_mut(self.db, key).close_entry(Some(key));
+        let db = self.db_for_key_mut(self.db, key);
+        if db.memory.is_some() {
+            return self.finish_counted_write(key);
+        }
+        db.close_entry(Some(key));
+    }
+
+    #[cold]
+    fn finish_counted_write(&mut self, key: &Key<'_>) {
+        let growth = self.command_growth();
+        let db = self.db_for_key_mut(self.db, key);
+        db.close_entry(Some(key));
+        db.close_charge(growth);
     }
 
     #[inline(never)]

@@ -35,7 +35,7 @@ impl PendingBytes {
         Self { open: None, bytes: 0, published: 0, churn: 0, total }
     }
 
-    pub(super) fn get(&self) -> i64 {
+    pub(in crate::keyspace) fn get(&self) -> i64 {
         self.bytes
     }
 

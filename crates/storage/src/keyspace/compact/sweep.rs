@@ -9,6 +9,7 @@ use tsubame_types::table::Pointer;
 use super::{Attempt, Compressor};
 use crate::keyspace::access::AccessClock;
 use crate::keyspace::db::Db;
+use crate::keyspace::db_memory::DbMemory;
 use crate::keyspace::entry::Entry;
 use crate::keyspace::locks::LockedKeys;
 use crate::keyspace::shard_data::ShardData;
@@ -46,6 +47,8 @@ pub enum Sweep {
         density_min: u64,
         /// It spares no entry for being in use.
         takes_all: bool,
+        /// It skips all databases but this one.
+        only_db: Option<u16>,
     },
 }
 
@@ -100,10 +103,13 @@ impl Keyspace<'_> {
         let (store, clock, now_ms) = (self.store, self.access_clock(), self.now_ms);
         let ShardData { dbs, staged, locked, .. } = self.shard_mut(shard);
         let step = SweepStep::default();
+        let only_db = if let Sweep::Urgent { only_db, .. } = sweep { only_db } else { None };
         let mut visitor = Visitor { store, sweep, clock, now_ms, locked, compressor, step };
         for _ in 0..STEP_BUCKETS {
             let dbs = if position.is_in_staged { staged.as_deref_mut() } else { Some(&mut *dbs) };
-            let number = dbs.as_ref().and_then(|dbs| Some(dbs.iter_from(position.db).next()?.0));
+            let first = position.db.max(only_db.unwrap_or(0));
+            let number = dbs.as_ref().and_then(|dbs| Some(dbs.iter_from(first).next()?.0));
+            let number = number.filter(|number| only_db.is_none_or(|db| db == *number));
             let Some((dbs, number)) = dbs.zip(number) else {
                 let is_in_staged = !position.is_in_staged;
                 *position = SweepPosition { is_in_staged, ..SweepPosition::default() };
@@ -115,8 +121,10 @@ impl Keyspace<'_> {
             };
             let db = dbs.get_mut(number);
             db.close_entry(None);
+            db.close_charge(0);
             position.is_in_lap =
                 (position.is_in_lap || visitor.joins_lap(db)) && visitor.advance(db);
+            db.publish_memory(true);
             position.db = number + u16::from(!position.is_in_lap);
             if position.is_in_lap {
                 break;
@@ -160,7 +168,7 @@ impl Visitor<'_, '_> {
     }
 
     /// Visits a few buckets. Returns `false` at the end of the lap.
-    fn advance(&mut self, Db { tables, pending, lap, .. }: &mut Db) -> bool {
+    fn advance(&mut self, Db { tables, pending, lap, memory, .. }: &mut Db) -> bool {
         if (lap.table, lap.cursor) == (0, 0) {
             pending.start_lap();
         }
@@ -172,7 +180,8 @@ impl Visitor<'_, '_> {
                 self.step.visited += 1;
                 let before = entry.pending_bytes();
                 if before > 0 || lap.retries || self.store.compaction.is_forced {
-                    has_more |= self.visit(entry, lap);
+                    has_more |=
+                        DbMemory::track(memory, lap.table.into(), entry, |it| self.visit(it, lap));
                     let after = entry.pending_bytes() as i64;
                     (left_bytes, change) = (left_bytes + after, change + after - before as i64);
                 }

@@ -1,0 +1,115 @@
+//! The state that the workers share to enforce `database-limits`, and its statistics.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+/// An idle database saves up this much of its rate.
+const BURST_MS: u64 = 100;
+
+const NANOS_PER_MS: u64 = 1_000_000;
+
+/// The states of all databases. Each is allocated at its first use.
+#[derive(Debug)]
+pub struct DatabaseStates(Box<[OnceLock<Box<DatabaseState>>]>);
+
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub struct DatabaseState {
+    /// For its quota, for `maxmemory` or for tiered storage.
+    pub evicted_keys: AtomicU64,
+    /// The commands that its quota has refused.
+    pub rejected_commands: AtomicU64,
+    /// About the number of commands that have waited for its rate.
+    pub delayed_commands: AtomicU64,
+    /// The Unix time of the last eviction for its quota, within a second.
+    pub evicted_at_ms: AtomicU64,
+    /// The fewest bytes by which it has exceeded its quota since the limits last changed.
+    lowest_excess: AtomicU64,
+    /// The monotonic time up to which its rate is used up.
+    reserved_until_ns: AtomicU64,
+}
+
+/// What the limits of databases remember about a client.
+#[derive(Debug, Default)]
+pub struct ClientLimits {
+    /// The client has a turn in this database, while it has run fewer than `paid_until` commands.
+    pub db: u16,
+    pub paid_until: u64,
+    /// The commands of its last turn.
+    pub batch: u32,
+    /// The monotonic time of that turn, or of its next attempt to get one.
+    pub ready_ms: u64,
+    /// The database that was refusing writes when the running command was admitted.
+    pub full_db: Option<u16>,
+    /// A database that its last script has selected and written to.
+    pub script_db: Option<u16>,
+}
+
+impl DatabaseStates {
+    pub fn new(count: u16) -> Self {
+        Self((0..count).map(|_| OnceLock::new()).collect())
+    }
+
+    pub fn get(&self, db: u16) -> &DatabaseState {
+        let new = || DatabaseState { lowest_excess: u64::MAX.into(), ..DatabaseState::default() };
+        self.0[usize::from(db)].get_or_init(|| Box::new(new()))
+    }
+
+    /// Forgets what depends on the previous limits.
+    pub fn reset_limits(&self) {
+        for state in self.0.iter().filter_map(OnceLock::get) {
+            state.lowest_excess.store(u64::MAX, Relaxed);
+            state.reserved_until_ns.store(0, Relaxed);
+        }
+    }
+
+    pub fn reset_stats(&self) {
+        for state in self.0.iter().filter_map(OnceLock::get) {
+            for counter in [&state.evicted_keys, &state.rejected_commands, &state.delayed_commands]
+            {
+                counter.store(0, Relaxed);
+            }
+        }
+    }
+}
+
+impl DatabaseState {
+    /// Records by how many bytes the quota is exceeded. Returns how far that is above its lowest value.
+    pub fn record_excess(&self, bytes: u64) -> u64 {
+        let lowest = self.lowest_excess.load(Relaxed);
+        if bytes < lowest {
+            self.lowest_excess.fetch_min(bytes, Relaxed);
+        }
+        bytes.saturating_sub(lowest)
+    }
+
+    /// Returns the monotonic time of the next free turn, in milliseconds.
+    pub fn next_turn_ms(&self) -> u64 {
+        self.reserved_until_ns.load(Relaxed) / NANOS_PER_MS
+    }
+
+    /// Reserves the next turn for `count` commands at `rate` commands per second. This is
+    /// the generic cell rate algorithm.
+    pub fn reserve(&self, count: u32, rate: u32, now_ms: u64) {
+        let earliest = now_ms.saturating_sub(BURST_MS) * NANOS_PER_MS;
+        let duration = u64::from(count) * 1000 * NANOS_PER_MS / u64::from(rate);
+        let extend = |until: u64| Some(until.max(earliest).saturating_add(duration));
+        _ = self.reserved_until_ns.fetch_update(Relaxed, Relaxed, extend);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn turns_follow_the_rate_after_a_burst() {
+        let state = DatabaseState::default();
+        let reserve = |count, now_ms| {
+            state.reserve(count, 20, now_ms);
+            state.next_turn_ms()
+        };
+        assert_eq!([1, 1, 1, 10].map(|count| reserve(count, 5000)), [4950, 5000, 5050, 5550]);
+        assert_eq!(reserve(1, 60_000), 59_950);
+    }
+}
