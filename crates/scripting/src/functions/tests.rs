@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::*;
 
-const TIMEOUT: Duration = Duration::from_millis(50);
+/// For code that ends. A busy machine can delay it for long.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn engine(functions: &SharedRegistry) -> FunctionEngine {
     FunctionEngine::new(functions)
@@ -55,7 +56,8 @@ fn rejected_library_changes_nothing() {
     ] {
         assert_eq!(load(&functions, engine, &code), Err(error));
     }
-    let endless = load(&functions, engine, "#!lua name=a\nwhile true do end");
+    let (code, timeout) = (b"#!lua name=a\nwhile true do end", Duration::from_millis(50));
+    let endless = functions.get().with_source(engine, code, timeout, true).map(drop);
     let expected = "Error registering functions: ERR FUNCTION LOAD timeout";
     assert_eq!(endless.map_err(|error| error.to_string()), Err(expected.into()));
     assert!(engine.find(&functions, b"f").is_some() && engine.find(&functions, b"h").is_none());
