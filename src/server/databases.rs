@@ -6,6 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// An idle database saves up this much of its rate.
 const BURST_MS: u64 = 100;
 
+/// A script or a transaction uses up the rate for at most this long.
+const DEBT_MS_MAX: u64 = 60_000;
+
 const NANOS_PER_MS: u64 = 1_000_000;
 
 /// The states of all databases. Each is allocated at its first use.
@@ -41,7 +44,7 @@ pub struct ClientLimits {
     pub ready_ms: u64,
     /// The database that was refusing writes when the running command was admitted.
     pub full_db: Option<u16>,
-    /// A database that its last script has selected and written to.
+    /// Another database that its last script has used. Its limits apply to the next command.
     pub script_db: Option<u16>,
 }
 
@@ -58,7 +61,7 @@ impl DatabaseStates {
     /// Forgets what depends on the previous limits.
     pub fn reset_limits(&self) {
         for state in self.0.iter().filter_map(OnceLock::get) {
-            state.lowest_excess.store(u64::MAX, Relaxed);
+            state.reset_excess();
             state.reserved_until_ns.store(0, Relaxed);
         }
     }
@@ -83,6 +86,11 @@ impl DatabaseState {
         bytes.saturating_sub(lowest)
     }
 
+    /// Accepts the current excess, because writes have not caused it.
+    pub fn reset_excess(&self) {
+        self.lowest_excess.store(u64::MAX, Relaxed);
+    }
+
     /// Returns the monotonic time of the next free turn, in milliseconds.
     pub fn next_turn_ms(&self) -> u64 {
         self.reserved_until_ns.load(Relaxed) / NANOS_PER_MS
@@ -93,7 +101,9 @@ impl DatabaseState {
     pub fn reserve(&self, count: u32, rate: u32, now_ms: u64) {
         let earliest = now_ms.saturating_sub(BURST_MS) * NANOS_PER_MS;
         let duration = u64::from(count) * 1000 * NANOS_PER_MS / u64::from(rate);
-        let extend = |until: u64| Some(until.max(earliest).saturating_add(duration));
+        let extend = |until: u64| {
+            Some((until.max(earliest) + duration).min((now_ms + DEBT_MS_MAX) * NANOS_PER_MS))
+        };
         _ = self.reserved_until_ns.fetch_update(Relaxed, Relaxed, extend);
     }
 }

@@ -16,6 +16,8 @@ use super::table::Config;
 const QUOTA_BYTES_MIN: u64 = 64 << 10;
 const RATE_MAX: u32 = 10_000_000;
 
+type LimitMap = BTreeMap<u16, DatabaseLimit>;
+
 /// The limits of one database. The default has none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DatabaseLimit {
@@ -30,7 +32,7 @@ pub struct DatabaseLimit {
 /// The limits of the databases that the configuration names.
 #[derive(Debug, Default)]
 pub struct DatabaseLimits {
-    limits: ArcSwap<BTreeMap<u16, DatabaseLimit>>,
+    limits: ArcSwap<LimitMap>,
     is_set: AtomicBool,
 }
 
@@ -47,7 +49,7 @@ impl DatabaseLimits {
     }
 
     /// Returns the limits by database number.
-    pub fn all(&self) -> Arc<BTreeMap<u16, DatabaseLimit>> {
+    pub fn all(&self) -> Arc<LimitMap> {
         self.limits.load_full()
     }
 
@@ -84,6 +86,28 @@ impl Config {
         let count =
             if self.cluster_enabled.get() { &self.cluster_databases } else { &self.databases };
         u16::try_from(count.get()).unwrap_or(u16::MAX)
+    }
+
+    /// Checks a client's new value for `database-limits`. The value replaces all limits, so it must
+    /// not expose the keys of a database to eviction merely by leaving out its rule.
+    ///
+    /// # Errors
+    /// Returns the reason, also if the value is invalid or this server cannot enforce it.
+    pub fn check_database_limits(&self, value: &[u8]) -> Result<(), String> {
+        let new = DatabaseLimits::default();
+        new.set(&(), &[value], Source::ConfigSet)?;
+        new.problem_for(self).map_or(Ok(()), Err)?;
+        for (db, old) in &*self.database_limits.all() {
+            if let Some(rule) = old.evict.filter(|rule| *rule < self.maxmemory_policy.get().rule())
+                && new.get(*db).evict.is_none()
+            {
+                let rule = rule.word();
+                return Err(format!(
+                    "database {db} would lose 'evict {rule}'; list it with a rule"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns which keys of a database may be evicted.
@@ -127,12 +151,11 @@ impl Cell for DatabaseLimits {
         Self::default()
     }
 
-    /// A line of a file replaces the limits of its databases. `CONFIG SET` replaces those of all.
+    /// A line of a file adds to the earlier ones. `CONFIG SET` replaces all limits.
     fn set(&self, (): &(), words: &[&[u8]], source: Source) -> Result<bool, String> {
-        let (mut new, old) = (parse(&String::from_utf8_lossy(&words.join(&b' ')))?, self.all());
-        if source == Source::File && !new.is_empty() {
-            new = old.iter().map(|(db, limit)| (*db, *limit)).chain(new).collect();
-        }
+        let (text, old) = (words.join(&b' '), self.all());
+        let adds = source == Source::File && !text.is_empty();
+        let new = parse(&text, if adds { (*old).clone() } else { BTreeMap::new() })?;
         let (has_changed, is_set) = (new != *old, !new.is_empty());
         self.limits.store(Arc::new(new));
         self.is_set.store(is_set, Relaxed);
@@ -155,24 +178,21 @@ impl Cell for DatabaseLimits {
     }
 }
 
-/// Parses the limits of databases, which commas separate.
-fn parse(text: &str) -> Result<BTreeMap<u16, DatabaseLimit>, String> {
-    let mut limits = BTreeMap::new();
-    for part in text.to_ascii_lowercase().split(',') {
+/// Adds the options of databases, which commas separate, to `limits`.
+fn parse(text: &[u8], mut limits: LimitMap) -> Result<LimitMap, String> {
+    for part in String::from_utf8_lossy(text).to_ascii_lowercase().split(',') {
         let words: Vec<&str> = part.split_whitespace().collect();
         let Some((db, options)) = words.split_first() else { continue };
         let db: u16 = db.parse().map_err(|_| format!("'{db}' is not a database number"))?;
-        let limit = parse_options(options).map_err(|error| format!("database {db}: {error}"))?;
-        if limits.insert(db, limit).is_some() {
-            return Err(format!("database {db} is listed twice"));
-        }
+        parse_options(options, limits.entry(db).or_default())
+            .map_err(|error| format!("database {db}: {error}"))?;
     }
     Ok(limits)
 }
 
-fn parse_options(words: &[&str]) -> Result<DatabaseLimit, String> {
+fn parse_options(words: &[&str], limit: &mut DatabaseLimit) -> Result<(), String> {
     const EXPECTED: &str = "expected 'evict', 'maxmemory' or 'rate'";
-    let (mut limit, mut seen) = (DatabaseLimit::default(), Vec::new());
+    let mut seen = Vec::new();
     for pair in words.chunks(2) {
         let (name, value) = (pair[0], pair.get(1).copied().unwrap_or_default());
         match name {
@@ -198,5 +218,5 @@ fn parse_options(words: &[&str]) -> Result<DatabaseLimit, String> {
         }
         seen.push(name);
     }
-    if seen.is_empty() { Err(EXPECTED.to_owned()) } else { Ok(limit) }
+    if seen.is_empty() { Err(EXPECTED.to_owned()) } else { Ok(()) }
 }

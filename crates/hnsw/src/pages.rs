@@ -10,6 +10,14 @@ const PAGES_PER_GROUP: usize = 128;
 /// The size of the reference counts that precede the contents of an `Arc`.
 pub const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
 
+/// Returns the memory of an `Arc` with contents of this size. The allocator has four size classes
+/// for each doubling.
+pub fn arc_bytes(contents: usize) -> usize {
+    let bytes = ARC_HEADER_BYTES + contents;
+    let mask = (usize::MAX >> 3 >> (bytes - 1).leading_zeros()) | 7;
+    (bytes + mask) & !mask
+}
+
 /// Selects the allocations that a defragmentation moves.
 pub trait Relocator {
     /// Returns `true` if the current step may continue.
@@ -103,8 +111,9 @@ impl<T: Clone + Default> Pages<T> {
     pub fn heap_bytes(&self) -> usize {
         let page_bytes = self.groups.first().map_or(0, |pages| size_of_val(&*pages[0]));
         let pages = self.len.div_ceil(self.rows_per_page) as usize;
-        pages * (page_bytes + ARC_HEADER_BYTES + size_of::<Page<T>>())
-            + self.groups.len() * (ARC_HEADER_BYTES + size_of::<Page<T>>())
+        pages * (arc_bytes(page_bytes) + size_of::<Page<T>>())
+            + self.groups.len() * ARC_HEADER_BYTES
+            + self.groups.capacity() * size_of::<Page<T>>()
     }
 
     /// Copies the pages that are shared.

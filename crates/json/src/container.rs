@@ -16,7 +16,7 @@ use std::sync::{Arc, LazyLock};
 use crate::document::{Document, Sink, TEXT_BYTES_MAX, emit};
 use crate::relocate::{Relocator, Walk};
 use crate::text::{Name, RunCursor};
-use crate::tree::{ARC_BYTES, Item, Size, Tree};
+use crate::tree::{Item, Size, Tree, arc_bytes};
 use crate::value::{Entry, Value};
 
 /// New runs are filled to this length, which leaves them room to grow.
@@ -64,7 +64,7 @@ impl Container {
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
-        ARC_BYTES + size_of::<Self>() + self.pieces.size().heap + self.index.size().heap
+        arc_bytes(size_of::<Self>()) + self.pieces.size().heap + self.index.size().heap
     }
 
     /// Returns the entries from `position` to the end of the piece that contains it.
@@ -314,11 +314,11 @@ impl Item for Piece {
     fn size(&self) -> Size {
         match &self.body {
             Body::Run { text, count } => {
-                Size { count: *count as usize, text: text.len() + 1, heap: ARC_BYTES + text.len() }
+                Size { count: *count as usize, text: text.len() + 1, heap: arc_bytes(text.len()) }
             }
             Body::Long(long) => {
-                let name = long.name.as_ref().map_or(0, |name| ARC_BYTES + name.len());
-                let heap = ARC_BYTES + size_of::<LongEntry>() + name + long.value.heap_bytes();
+                let name = long.name.as_ref().map_or(0, |name| arc_bytes(name.len()));
+                let heap = arc_bytes(size_of::<LongEntry>()) + name + long.value.heap_bytes();
                 Size { count: 1, text: long.entry().text_len() + 1, heap }
             }
         }

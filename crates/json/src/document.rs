@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::container::{Builder, Container};
 use crate::relocate::{Relocator, Walk};
 use crate::text::RunCursor;
-use crate::tree::ARC_BYTES;
+use crate::tree::arc_bytes;
 use crate::value::{Entry, Value};
 use crate::{Error, Number, parse, scan};
 
@@ -74,7 +74,7 @@ impl Document {
     /// Returns the allocated bytes, including those that are shared with copies.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
-            Repr::Text(text) => ARC_BYTES + text.len(),
+            Repr::Text(text) => arc_bytes(text.len()),
             Repr::Large(container) => container.heap_bytes(),
         }
     }

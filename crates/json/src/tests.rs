@@ -154,7 +154,7 @@ impl Relocator for Mover {
     }
 
     fn should_move<T: ?Sized>(&mut self, allocation: &Arc<T>) -> bool {
-        self.0 += tree::ARC_BYTES + size_of_val(&**allocation);
+        self.0 += tree::arc_bytes(size_of_val(&**allocation));
         true
     }
 }

@@ -12,8 +12,14 @@ use crate::relocate::{Relocator, Walk};
 /// The largest number of children of a node. Unit tests use a small one to get tall trees.
 const FANOUT: usize = if cfg!(test) { 3 } else { 24 };
 
-/// The two reference counts of an `Arc`.
-pub(crate) const ARC_BYTES: usize = 2 * size_of::<usize>();
+/// Returns the memory of an `Arc` with contents of this size. The allocator has four size classes
+/// for each doubling.
+#[inline]
+pub(crate) fn arc_bytes(contents: usize) -> usize {
+    let bytes = 2 * size_of::<usize>() + contents;
+    let mask = (usize::MAX >> 3 >> (bytes - 1).leading_zeros()) | 7;
+    (bytes + mask) & !mask
+}
 
 /// The size of an item, or the total of several.
 #[derive(Debug, Clone, Copy, Default)]
@@ -197,7 +203,7 @@ fn group<C: Item, T>(children: Vec<C>, wrap: fn(Arc<[C]>) -> Node<T>) -> Vec<Tre
         let len = children.len().div_ceil(nodes_left);
         let node: Arc<[C]> = children.by_ref().take(len).collect();
         let mut size = total(&node);
-        size.heap += ARC_BYTES + size_of_val(&*node);
+        size.heap += arc_bytes(size_of_val(&*node));
         Tree { size, node: wrap(node) }
     });
     trees.collect()

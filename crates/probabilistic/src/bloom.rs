@@ -11,7 +11,9 @@ use std::ops::Range;
 
 use murmur2::murmur64a;
 use tsubame_storage::keyspace::NotifyClass;
-use tsubame_storage::keyspace::value::{CorruptValue, Defrag, ItemReader, TypeDescriptor};
+use tsubame_storage::keyspace::value::{
+    CorruptValue, Defrag, ItemReader, TypeDescriptor, allocation_bytes,
+};
 use tsubame_types::table::prefetch_line;
 
 use crate::paged::PagedBytes;
@@ -366,7 +368,8 @@ impl Sketch for Bloom {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.bytes() as usize + size_of_val(&self.sub_filters[..])
+        self.sub_filters.iter().map(|it| it.bitmap.heap_bytes()).sum::<usize>()
+            + allocation_bytes(self.sub_filters.capacity() * size_of::<SubFilter>())
     }
 
     fn into_parts(self) -> impl Iterator<Item = Part> + Send + Sync {

@@ -123,7 +123,7 @@ impl Sketch for CountMin {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.counters.len()
+        self.counters.heap_bytes()
     }
 
     fn into_parts(self) -> impl Iterator<Item = Part> + Send + Sync {

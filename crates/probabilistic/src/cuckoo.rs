@@ -12,7 +12,9 @@ use std::mem;
 
 use murmur2::murmur64a;
 use tsubame_storage::keyspace::NotifyClass;
-use tsubame_storage::keyspace::value::{CorruptValue, Defrag, ItemReader, TypeDescriptor};
+use tsubame_storage::keyspace::value::{
+    CorruptValue, Defrag, ItemReader, TypeDescriptor, allocation_bytes,
+};
 
 use crate::paged::PagedBytes;
 use crate::scan::{self, HeaderReader};
@@ -352,7 +354,8 @@ impl Sketch for Cuckoo {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.bytes() as usize + size_of_val(&self.sub_filters[..])
+        self.sub_filters.iter().map(|it| it.slots.heap_bytes()).sum::<usize>()
+            + allocation_bytes(self.sub_filters.capacity() * size_of::<SubFilter>())
     }
 
     fn into_parts(self) -> impl Iterator<Item = Part> + Send + Sync {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::{array, fmt, iter};
 
 use triomphe::Arc;
-use tsubame_storage::keyspace::value::{CorruptValue, Defrag, ItemReader};
+use tsubame_storage::keyspace::value::{CorruptValue, Defrag, ItemReader, allocation_bytes};
 
 use crate::Part;
 
@@ -74,6 +74,11 @@ impl PagedBytes {
                 self.write(offset, &line[..LINE_BYTES.min(len - offset)]);
             }
         }
+    }
+
+    /// Returns the memory of the pages, in bytes.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.len() / PAGE_BYTES * PAGE_BYTES + allocation_bytes(self.len() % PAGE_BYTES)
     }
 
     pub(crate) fn len(&self) -> usize {

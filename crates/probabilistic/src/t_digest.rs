@@ -12,7 +12,9 @@ use std::f64::consts::TAU;
 use std::sync::Arc;
 
 use tsubame_storage::keyspace::NotifyClass;
-use tsubame_storage::keyspace::value::{CorruptValue, Defrag, ItemReader, TypeDescriptor};
+use tsubame_storage::keyspace::value::{
+    CorruptValue, Defrag, ItemReader, TypeDescriptor, allocation_bytes,
+};
 
 use crate::value::require;
 use crate::{Part, Sketch, Stored};
@@ -307,7 +309,9 @@ impl Sketch for TDigest {
     }
 
     fn heap_bytes(&self) -> usize {
-        size_of::<Vec<Centroid>>() + self.centroids.capacity() * size_of::<Centroid>()
+        2 * size_of::<usize>()
+            + size_of::<Vec<Centroid>>()
+            + allocation_bytes(self.centroids.capacity() * size_of::<Centroid>())
     }
 
     fn into_parts(self) -> impl Iterator<Item = Part> + Send + Sync {

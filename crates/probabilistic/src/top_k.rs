@@ -13,7 +13,9 @@ use std::sync::Arc;
 
 use murmur2::{murmur2, murmur64a};
 use tsubame_storage::keyspace::NotifyClass;
-use tsubame_storage::keyspace::value::{CorruptValue, Defrag, ItemReader, TypeDescriptor};
+use tsubame_storage::keyspace::value::{
+    CorruptValue, Defrag, ItemReader, TypeDescriptor, allocation_bytes,
+};
 
 use crate::count_min::Dimensions;
 use crate::paged::{Page, PagedBytes};
@@ -66,6 +68,10 @@ struct Entry {
 }
 
 impl Entry {
+    fn heap_bytes(&self) -> usize {
+        self.item.as_ref().map_or(0, |item| allocation_bytes(2 * size_of::<usize>() + item.len()))
+    }
+
     fn bytes(&self) -> &[u8] {
         self.item.as_deref().unwrap_or_default()
     }
@@ -176,7 +182,7 @@ impl TopK {
         }
         let entry = Entry { fingerprint, count, item: Some(item.into()) };
         let expelled = std::mem::replace(&mut heap[0], entry);
-        self.item_bytes = self.item_bytes + item.len() - expelled.bytes().len();
+        self.item_bytes = self.item_bytes + heap[0].heap_bytes() - expelled.heap_bytes();
         sift_down(heap, 0);
         expelled.item
     }
@@ -270,7 +276,11 @@ impl Sketch for TopK {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.table.len() + self.heap.len * size_of::<Entry>() + self.item_bytes
+        let chunk_headers = self.heap.chunks.len() * 4 * size_of::<usize>();
+        self.table.heap_bytes()
+            + allocation_bytes(self.heap.len * size_of::<Entry>())
+            + chunk_headers
+            + self.item_bytes
     }
 
     fn into_parts(self) -> impl Iterator<Item = Part> + Send + Sync {
@@ -312,7 +322,7 @@ impl Sketch for TopK {
                 _ => Entry { fingerprint, count, item: Some(item.into()) },
             });
         }
-        let item_bytes = heap.iter().map(|entry| entry.bytes().len()).sum();
+        let item_bytes = heap.iter().map(Entry::heap_bytes).sum();
         let draws = u32::from_le_bytes(fields[5]);
         Ok(Self { params, table, heap: Heap::new(&heap), item_bytes, draws })
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tsubame_storage::keyspace::value::{
     CorruptValue, Defrag, DefragCursor, Digest, Extension, ItemReader, ModuleItem, TypeDescriptor,
-    Value,
+    Value, allocation_bytes,
 };
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
@@ -136,7 +136,7 @@ impl<T: Sketch> Value for Stored<T> {
     }
 
     fn heap_bytes(&self, _samples: usize) -> usize {
-        size_of::<Self>() + self.sketch.heap_bytes()
+        allocation_bytes(size_of::<Self>()) + self.sketch.heap_bytes()
     }
 
     fn free_effort(&self) -> usize {

@@ -12,7 +12,7 @@ use crate::text::lowercase;
 const EXACT_SCORE: f32 = 2_147_483_648.0;
 
 /// The size of the allocations of an entry, besides its strings.
-const ENTRY_BYTES: usize = 168;
+const ENTRY_BYTES: usize = 140;
 
 /// A string in lowercase, and as it was added. The two are often one allocation.
 type Key = (Arc<[u8]>, Arc<[u8]>);
@@ -48,7 +48,8 @@ impl Suggestions {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        self.len() * ENTRY_BYTES + self.string_bytes
+        // The allocator rounds up by a twelfth on average.
+        self.len() * ENTRY_BYTES + self.string_bytes * 13 / 12
     }
 
     /// Returns the entry of a string. Case matters.

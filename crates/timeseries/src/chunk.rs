@@ -15,6 +15,7 @@ use std::sync::Arc;
 use pco::standalone::{simple_compress, simple_decompress};
 use pco::{ChunkConfig, DeltaSpec};
 use tsubame_storage::keyspace::value::Defrag;
+use tsubame_storage::keyspace::value::allocation_bytes;
 use tsubame_types::node_tiering::{NodeCodec, NodePosition, NodeRecord, NodeScan, StoredNode};
 use tsubame_types::snapshot::SnapshotPart;
 
@@ -160,7 +161,7 @@ impl Chunk {
     pub(crate) fn heap_bytes(&self) -> usize {
         self.numbers.as_deref().map_or(0, size_of_val)
             + match &self.body {
-                Body::Resident(_, bytes) => 2 * size_of::<usize>() + bytes.len(),
+                Body::Resident(_, bytes) => allocation_bytes(2 * size_of::<usize>() + bytes.len()),
                 Body::Stored(stored) => stored.heap_bytes(),
             }
     }

@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 
 use tsubame_storage::keyspace::value::Defrag;
+use tsubame_storage::keyspace::value::allocation_bytes;
 
 use crate::aggregate::Summary;
 use crate::chunk::{Chunk, ChunkInfo};
@@ -366,7 +367,7 @@ impl Samples {
             (0..measured).map(|n| self.sealed[n * len / measured].heap_bytes()).sum();
         bytes * len / measured.max(1)
             + self.sealed.capacity() * size_of::<Chunk>()
-            + self.open.bytes.capacity()
+            + allocation_bytes(self.open.bytes.capacity())
     }
 
     /// Continues at the chunk `next`. Returns `true` if all allocations have been visited.

@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use tsubame_storage::keyspace::value::{
-    Defrag, DefragCursor, Digest, Extension, ModuleItem, TypeDescriptor, Value,
+    Defrag, DefragCursor, Digest, Extension, ModuleItem, TypeDescriptor, Value, allocation_bytes,
 };
 use tsubame_storage::keyspace::{Labels, NotifyClass};
 use tsubame_types::node_tiering::{NodeError, NodeLoader, ReadMode, TieredNodes};
@@ -62,8 +62,8 @@ impl Value for Series {
         let Meta { key, settings, links } = &self.meta;
         let destinations = links.rules.iter().map(|rule| &rule.destination);
         let names = [key].into_iter().chain(&links.source).chain(destinations);
-        size_of::<Self>()
-            + names.map(|name| 2 * size_of::<usize>() + name.len()).sum::<usize>()
+        allocation_bytes(size_of::<Self>())
+            + names.map(|name| allocation_bytes(2 * size_of::<usize>() + name.len())).sum::<usize>()
             + links.rules.capacity() * size_of::<Rule>()
             + settings.labels.heap_bytes()
             + self.samples.heap_bytes(samples)

@@ -5,7 +5,7 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync;
-use tsubame_hnsw::pages::{ARC_HEADER_BYTES, Pages, Relocator, relocate};
+use tsubame_hnsw::pages::{ARC_HEADER_BYTES, Pages, Relocator, arc_bytes, relocate};
 use tsubame_hnsw::{Graph, Point, Space};
 
 use crate::search::Match;
@@ -160,8 +160,9 @@ impl VectorSet {
 
     pub fn heap_bytes(&self) -> usize {
         let tables = self.vectors.rows.heap_bytes() + self.records.heap_bytes();
-        let names = self.name_bytes + self.len() * (ARC_HEADER_BYTES + INDEX_ENTRY_BYTES);
-        let attributes = self.attribute_bytes + self.attribute_count * ARC_HEADER_BYTES;
+        let names = self.name_bytes + self.len() * INDEX_ENTRY_BYTES;
+        // The allocator rounds up by a twelfth on average.
+        let attributes = (self.attribute_bytes + self.attribute_count * ARC_HEADER_BYTES) * 13 / 12;
         let matrix = self.projection().map_or(0, |it| it.as_bytes().len());
         tables + names + attributes + matrix + self.graph.heap_bytes()
     }
@@ -207,7 +208,7 @@ impl VectorSet {
 
     /// Appends an element to everything but the graph.
     pub(crate) fn push(&mut self, name: Arc<[u8]>, attribute: Option<Arc<[u8]>>, row: &[u32]) {
-        self.name_bytes += name.len();
+        self.name_bytes += arc_bytes(name.len());
         self.attribute_count += usize::from(attribute.is_some());
         self.attribute_bytes += attribute.as_ref().map_or(0, |text| text.len());
         self.index.insert_mut(name.clone(), self.records.len());
@@ -217,7 +218,7 @@ impl VectorSet {
 
     fn take(&mut self, id: Id) -> Record {
         let record = self.records.row(id)[0].clone();
-        self.name_bytes -= record.name.len();
+        self.name_bytes -= arc_bytes(record.name.len());
         self.attribute_count -= usize::from(record.attribute.is_some());
         self.attribute_bytes -= record.attribute.as_ref().map_or(0, |text| text.len());
         self.graph.swap_remove(&self.vectors, id);

@@ -18,7 +18,7 @@ use tsubame_storage::keyspace::NotifyClass;
 use tsubame_storage::keyspace::value::ModuleItem::{Bytes, Unsigned};
 use tsubame_storage::keyspace::value::{
     CorruptValue, Defrag, DefragCursor, Digest, Extension, ItemReader, ModuleItem, TypeDescriptor,
-    Value,
+    Value, allocation_bytes,
 };
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 use tsubame_types::sparse_array::{Builder, SparseArray};
@@ -122,7 +122,7 @@ impl Value for Array {
     }
 
     fn heap_bytes(&self, _samples: usize) -> usize {
-        size_of::<Self>() + self.elements.size().bytes
+        allocation_bytes(size_of::<Self>()) + self.elements.heap_bytes()
     }
 
     fn free_effort(&self) -> usize {

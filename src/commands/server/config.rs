@@ -121,6 +121,7 @@ fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     pubsub::flush_pending_events(cx);
     let config = &cx.server.config;
+    check_database_limits(config, &pairs)?;
     let protected: ProtectedAction = config.enable_protected_configs.get();
     let loading = cx.server.status.is_rejecting(RejectReason::Loading);
     let context = SetContext { protected_allowed: protected.allows(cx.client.is_local()), loading };
@@ -152,20 +153,23 @@ fn config_set_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
             "One CONFIG SET cannot change both shared and other settings",
         ));
     }
+    check_database_limits(&cx.server.config, &pairs)?;
     // Start from the old values, because `client-output-buffer-limit` can be set in part.
     let (config, _) = settings::decode(cx.entries);
     let result = config.set(&pairs, SetContext::default());
     result.map_err(|error| CommandError::text(error.to_string()))?;
-    if let Some(reason) = config.database_limits.problem_for(&cx.server.config)
-        && let Some(name) = names.iter().find(|name| **name == "database-limits")
-    {
-        return Err(CommandError::text(
-            SetError::Failed { name: (*name).into(), reason }.to_string(),
-        ));
-    }
     cx.entries.extend(names.iter().map(|name| settings::encode(&config, name)));
     cx.reply.ok();
     Ok(())
+}
+
+fn check_database_limits(config: &Config, pairs: &[(&[u8], &[u8])]) -> CommandResult {
+    const NAME: &str = "database-limits";
+    let mut values = pairs.iter().filter(|(name, _)| name.eq_ignore_ascii_case(NAME.as_bytes()));
+    let result = values.try_for_each(|(_, value)| config.check_database_limits(value));
+    result.map_err(|reason| {
+        CommandError::text(SetError::Failed { name: NAME.into(), reason }.to_string())
+    })
 }
 
 /// Returns the names and values of `CONFIG SET`, or `None` if a value is missing.

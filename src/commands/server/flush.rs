@@ -149,6 +149,9 @@ fn swapdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let (first, second) = (checked_db(first)?, checked_db(second)?);
     cx.ks.swap_dbs(first, second);
+    if cx.server.config.database_limits.is_set() {
+        [first, second].into_iter().for_each(|db| cx.server.databases.get(db).reset_excess());
+    }
     cx.reply.ok();
     Ok(())
 }

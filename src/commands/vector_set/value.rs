@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tsubame_storage::keyspace::NotifyClass;
 use tsubame_storage::keyspace::value::{
     CorruptValue, Defrag, DefragCursor, Digest, Extension, ItemReader, ModuleItem, TypeDescriptor,
-    Value,
+    Value, allocation_bytes,
 };
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 use tsubame_vectorset::{Corrupt, Item, Projection, Relocator, SaveCursor, Source, VectorSet};
@@ -61,7 +61,7 @@ impl Value for StoredSet {
     }
 
     fn heap_bytes(&self, _samples: usize) -> usize {
-        size_of::<Self>() + self.set.heap_bytes()
+        allocation_bytes(size_of::<Self>()) + self.set.heap_bytes()
     }
 
     fn free_effort(&self) -> usize {

@@ -44,7 +44,7 @@ impl Executor {
             }
             let limit = self.server.config.database_limits.get(db);
             limit.rate > 0
-                || limit.quota > 0 && needs_memory && self.enforce_quota(db, true).limits_writes()
+                || limit.quota > 0 && needs_memory && self.enforce_quota(db).limits_writes()
         })
     }
 }
@@ -52,7 +52,9 @@ impl Executor {
 /// Checks a top-level command. No latch may be held.
 #[cold]
 pub(super) fn check(call: &mut Call<'_>) -> CommandResult {
-    if !call.is_queued() {
+    if !call.commands().any(|(_, command, _)| is_charged(command)) {
+        return Ok(());
+    } else if !call.is_queued() {
         wait_for_turn(call)?;
     }
     check_quotas(call)
@@ -73,6 +75,9 @@ pub(in crate::dispatch) fn check_in_script(
     let is_paid = limits.db == client.db && client.commands + 1 < limits.paid_until;
     if rate > 0 && is_charged(command) && !is_paid {
         server.databases.get(client.db).reserve(1, rate, monotonic_ms());
+        if client.db != script_db {
+            limits.script_db = Some(client.db);
+        }
     }
     let own_db = command.flags.intersects(Flags::DENYOOM).then_some(client.db);
     let Some(db) = destination(server, command, args).or(own_db) else { return Ok(()) };
@@ -97,7 +102,8 @@ fn wait_for_turn(call: &mut Call<'_>) -> CommandResult {
     let server = call.executor.server.clone();
     let rate = |db| Some((db, server.config.database_limits.get(db).rate)).filter(|it| it.1 > 0);
     let charged = call.commands().filter(|(_, command, _)| is_charged(command));
-    let charges: SmallVec<[(u16, u32); 8]> = charged.filter_map(|(db, ..)| rate(db)).collect();
+    let charges: SmallVec<[(u16, u32); 8]> =
+        charged.map(|(db, ..)| db).chain(call.client.limits.script_db).filter_map(rate).collect();
     let Some(&(db, rate)) = charges.first() else { return Ok(()) };
     let (commands, count) = (call.client.commands, charges.len() as u64);
     let (limits, state, now_ms) =
@@ -142,7 +148,7 @@ fn check_quotas(call: &mut Call<'_>) -> CommandResult {
     }
     call.client.limits.full_db = None;
     for (db, needs_memory) in targets {
-        let pressure = call.executor.enforce_quota(db, true);
+        let pressure = call.executor.enforce_quota(db);
         if pressure.refuses_writes() && needs_memory {
             return Err(refuse(&server, db));
         } else if pressure.refuses_writes() {

@@ -20,10 +20,16 @@ use crate::server::command::Stop;
 const STEADY_PERCENT: u64 = 2;
 const URGENT_PERCENT: u64 = 20;
 
+/// After a whole time slice for one database, its writers free nothing for this long.
+const REST_US: u64 = 500;
+
 /// A worker's part in the quotas.
 #[derive(Debug, Default)]
 pub(in crate::dispatch) struct QuotaState {
     sweeps: BTreeMap<u16, UrgentSweep>,
+    /// For each database whose last writer ran out of time: the tick, the result, and the bytes that
+    /// the database may reach during the rest.
+    unfinished: BTreeMap<u16, (u64, MemoryPressure, u64)>,
     /// The next home shard and database of the running pass of the scan.
     position: Option<(usize, u16)>,
     /// Whether that pass counts memory, or stops the counting.
@@ -43,13 +49,26 @@ impl QuotaState {
 }
 
 impl Executor {
-    /// Frees memory of a database if its quota is near or exceeded. `has_writer` says that a write
-    /// is waiting for that. No latch may be held.
-    pub(in crate::dispatch) fn enforce_quota(
-        &mut self,
-        db: u16,
-        has_writer: bool,
-    ) -> MemoryPressure {
+    /// Makes room in a database for a write. No latch may be held.
+    pub(in crate::dispatch) fn enforce_quota(&mut self, db: u16) -> MemoryPressure {
+        // Each of many writers would otherwise take a whole time slice from the other databases.
+        if let Some(&(at, pressure, bytes_max)) = self.cron.quotas.unfinished.get(&db) {
+            if self.micros(self.ticks().wrapping_sub(at)) < REST_US {
+                let has_slack = self.memory_above(Some(db), bytes_max) == 0;
+                return if has_slack { pressure } else { MemoryPressure::Outrun };
+            }
+            self.cron.quotas.unfinished.remove(&db);
+        }
+        let pressure = self.free_for_quota(db);
+        if pressure.is_behind() {
+            let (now, used) = (self.ticks(), self.memory_above(Some(db), 0));
+            self.cron.quotas.unfinished.insert(db, (now, pressure, used + used / SLACK_DIVISOR));
+        }
+        pressure
+    }
+
+    /// Frees memory of a database for one time slice, if its quota is near or exceeded.
+    fn free_for_quota(&mut self, db: u16) -> MemoryPressure {
         let Some(quota) = self.quota(db) else { return MemoryPressure::None };
         if self.memory_above(Some(db), quota / 2) == 0 {
             return MemoryPressure::None;
@@ -60,8 +79,7 @@ impl Executor {
         let is_strict = !self.is_overflowing(Some(db)) || !self.may_evict_from(db);
         // Hot values give up their share only at the last moment.
         let is_full = is_strict && self.memory_above(Some(db), quota - quota / SLACK_DIVISOR) > 0;
-        let compaction =
-            self.compact_if_needed(MemoryLimit::of_database(db, quota, is_full), has_writer);
+        let compaction = self.compact_if_needed(MemoryLimit::of_database(db, quota, is_full), true);
         let limit = MemoryLimit::of_database(db, quota, is_strict);
         // The primary decides which keys are evicted.
         let must_evict = self.excess_after_compaction(limit) > 0
@@ -78,7 +96,7 @@ impl Executor {
     /// Returns `true` if no database is at its quota. The `NOEVICT` imports fail if one exceeds it.
     pub fn has_quota_for_import(&mut self) -> bool {
         let limits = self.server.config.database_limits.all();
-        limits.keys().all(|db| self.enforce_quota(*db, true) == MemoryPressure::None)
+        limits.keys().all(|db| self.enforce_quota(*db) == MemoryPressure::None)
     }
 
     /// Returns `true` if a database exceeds its quota and cannot free anything. Needs no latch.
@@ -127,7 +145,7 @@ impl Executor {
             (self.server.config.database_limits.all(), self.server.worker_count());
         for (&db, _) in limits.range(self.cron.quotas.next_quota..) {
             if usize::from(db) % worker_count == self.worker_id
-                && self.enforce_quota(db, true).is_behind()
+                && self.free_for_quota(db).is_behind()
             {
                 self.cron.quotas.is_behind = true;
                 return TaskProgress::More;
@@ -151,7 +169,10 @@ impl Executor {
                 return TaskProgress::Stopped(Stop::Retry);
             }
             let step = shards.data_mut(&mut self.held, shard).count_memory(db, state.is_counting);
-            state.has_uncounted[0] |= step.is_some_and(|(_, is_counted)| !is_counted);
+            if let Some((db, false)) = step {
+                state.has_uncounted[0] = true;
+                server.databases.get(db).reset_excess();
+            }
             let next_shard = (shard + server.worker_count(), 0);
             state.position = Some(step.map_or(next_shard, |(db, _)| (shard, db + 1)));
             self.release();

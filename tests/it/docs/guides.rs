@@ -224,6 +224,7 @@ guides! {
     importing: "importing.md",
     arrays: "arrays.md",
     tuning: "tuning.md",
+    database_limits: "database-limits.md",
     tiered_storage: "tiered-storage.md",
     json: "json.md",
     probabilistic: "probabilistic.md",

@@ -2,6 +2,7 @@
 
 mod buffers;
 mod compact;
+pub(crate) mod database_limits;
 mod defrag;
 pub(crate) mod eviction;
 mod expiry;

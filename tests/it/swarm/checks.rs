@@ -7,7 +7,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::deployment::{
-    Deployment, Router, call_once, command, counted_memory, eventually, expect_ok, info, text,
+    Deployment, Router, call_once, command, counted_memory, eventually, expect_ok, info, set_quota,
+    text,
 };
 use super::operator::shut_down;
 use super::plan::{Feature, Persistence, Plan};
@@ -16,6 +17,7 @@ use super::workload::{
 };
 use super::{search, sketches, tier, time_series, vector_set};
 use crate::backup::{self, Data};
+use crate::memory::database_limits::parse_stat;
 use crate::support::{Reply, Server};
 
 /// A seed stores a few megabytes. A server that reaches this has a buffer without a limit.
@@ -302,8 +304,8 @@ fn check_memory(server: &Server, is_tiered: bool) {
     if limit == 0 {
         return;
     }
+    let has_cache = || !items(server.client().call(&["KEYS", "*:cache:*"])).is_empty();
     eventually(|| {
-        let has_cache = || !items(server.client().call(&["KEYS", "*:cache:*"])).is_empty();
         // With tiered storage, the backlog causes no eviction.
         let backlog = is_tiered.then(|| info(port, "mem_replication_backlog").parse::<u64>());
         let backlog = backlog.unwrap_or(Ok(0)).map_err(|error| error.to_string())?;
@@ -318,6 +320,13 @@ fn check_memory(server: &Server, is_tiered: bool) {
         }
     });
     expect_ok(port, "CONFIG SET maxmemory 0");
+    eventually(|| {
+        let line = info(port, "database_0");
+        let is_over = (1..parse_stat(&line, "used_memory") / 21 * 20)
+            .contains(&parse_stat(&line, "maxmemory"));
+        if is_over && info(port, "role") == "master" && has_cache() { Err(line) } else { Ok(()) }
+    });
+    set_quota(port, None);
 }
 
 /// Returns the digest of each key's value.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::plan::{Feature, Plan};
 use super::tier;
 use crate::backup::Storage;
+use crate::memory::database_limits::parse_stat;
 use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode, free_port};
 
 /// Bytes that a primary may grow by in one phase before it evicts. Connections and scripts need
@@ -32,8 +33,9 @@ pub(super) fn call_once(port: u16, line: &str) -> Option<Reply> {
 
 /// Returns a field of INFO, or an empty string if there is none.
 pub(super) fn info(port: u16, field: &str) -> String {
-    let text = call_once(port, "INFO memory persistence replication stats errorstats tiered")
-        .map(|reply| text(&reply));
+    let text =
+        call_once(port, "INFO memory persistence replication stats errorstats tiered databases")
+            .map(|reply| text(&reply));
     let value = |line: &str| Some(line.strip_prefix(field)?.strip_prefix(':')?.to_owned());
     text.unwrap_or_default().lines().find_map(value).unwrap_or_default()
 }
@@ -390,6 +392,19 @@ pub(super) fn expect_ok(port: u16, line: &str) {
 pub(super) fn limit_memory(port: u16) {
     let limit = counted_memory(port) + HEADROOM_BYTES;
     expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
+    set_quota(port, Some(HEADROOM_BYTES / 2));
+}
+
+/// With [`Feature::DatabaseLimits`], sets a quota that leaves this many bytes free, or removes it.
+pub(super) fn set_quota(port: u16, free_bytes: Option<u64>) {
+    let line = info(port, "database_0");
+    if line.is_empty() || info(port, "tiered_enabled") == "1" {
+        return;
+    }
+    let quota = free_bytes.map_or(0, |free| parse_stat(&line, "used_memory") + free);
+    // Tabs keep the value in one argument.
+    let limits = format!("0 evict volatile maxmemory {quota} rate {}", parse_stat(&line, "rate"));
+    expect_ok(port, &format!("CONFIG SET database-limits {}", limits.replace(' ', "\t")));
 }
 
 /// Returns the bytes that count towards `maxmemory`.

@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::checks::items;
-use super::deployment::{Deployment, call_once, eventually, expect_ok, info, text};
+use super::deployment::{Deployment, call_once, eventually, expect_ok, info, set_quota, text};
 use super::plan::slot_of;
 use crate::support::{Reply, TEST_TIMEOUT};
 
@@ -145,6 +145,7 @@ fn migrate(source: u16, target: u16, options: &str, keys: &[String]) -> Result<R
         assert!(!error.contains("BUSYKEY"), "a key exists on both nodes: {keys:?}");
         if error.contains("OOM") {
             expect_ok(target, "CONFIG SET maxmemory 0");
+            set_quota(target, None);
         }
     })
 }

@@ -95,6 +95,8 @@ features! {
     Strong,
     /// A replication group of three nodes, with planned failovers and a sick primary.
     Group,
+    /// An eviction rule that protects the keys from `allkeys-lru`, a quota and sometimes a rate.
+    DatabaseLimits,
 }
 
 use Feature::*;
@@ -122,7 +124,8 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn random(seed: u64, rng: &mut StdRng) -> Self {
         let is_on = |feature: &Feature| {
-            ![Strong, Group].contains(feature) && rng.random_bool(feature.probability())
+            ![Strong, Group, DatabaseLimits].contains(feature)
+                && rng.random_bool(feature.probability())
         };
         let mut features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
         features.extend(required_features());
@@ -173,6 +176,13 @@ impl Plan {
         }
         if !is_cluster && plan.has(Replicas) && seed.is_multiple_of(2) {
             plan.features.insert(Group);
+        }
+        if seed % 2 == 1 || plan.has(DatabaseLimits) {
+            plan.features.insert(DatabaseLimits);
+            let limits =
+                if seed % 4 == 3 { "0 evict volatile rate 5000" } else { "0 evict volatile" };
+            plan.settings
+                .extend([("maxmemory-policy", "allkeys-lru"), ("database-limits", limits)]);
         }
         plan
     }

@@ -15,12 +15,13 @@ use tsubame_types::table::cursor_for_hash;
 use super::blocked::IdentityHasher;
 use super::db::{Db, TableId};
 use super::entry::Entry;
+use super::indexes::DbIndexes;
 use super::key::{Key, KeyId};
 use super::locks::LockedKeys;
 use super::shard_data::ShardData;
 
 /// The share of one entry in its hash table.
-const TABLE_BYTES_PER_KEY: usize = 10;
+pub(super) const TABLE_BYTES_PER_KEY: usize = 10;
 
 /// A value with more allocations is *large*, and is not measured at every change.
 const SMALL_EFFORT_MAX: usize = 16;
@@ -28,11 +29,13 @@ const SMALL_EFFORT_MAX: usize = 16;
 /// The most elements or nodes of a value that one measurement visits.
 const SIZE_SAMPLES: usize = 4096;
 
-/// A large value is measured when its size has changed by 1/N.
+/// A large value is measured when its size or its number of allocations has changed by 1/N.
 const REMEASURE_DIVISOR: i64 = 32;
 
-/// A write updates the total of all shards when the sum of its shard has changed by 1/N.
+/// A write updates the total of all shards when the sum of its shard has changed by 1/N, or by
+/// this many bytes.
 const PUBLISH_DIVISOR: i64 = 256;
+const UNPUBLISHED_BYTES_MAX: i64 = 1024;
 
 /// The buckets of one step in the first lap, and in the later ones.
 const FIRST_LAP_BUCKETS: usize = 16;
@@ -59,6 +62,8 @@ pub(super) struct DbMemory {
 #[derive(Debug, Default)]
 struct LargeValue {
     measured: i64,
+    /// Its number of allocations when it was measured.
+    effort: usize,
     /// What its writers have allocated since. That can include their buffers.
     growth: i64,
     /// It is in [`DbMemory::stale`].
@@ -102,7 +107,8 @@ impl DbMemory {
     /// Returns the new charge of an entry. A large value is measured, unless its change has allocated
     /// only a small `growth`.
     fn recharge(&mut self, key: KeyId, entry: &Entry, growth: Option<i64>) -> i64 {
-        if entry.obj().is_none_or(|obj| obj.free_effort() <= SMALL_EFFORT_MAX) {
+        let effort = entry.obj().map_or(0, |obj| obj.free_effort());
+        if effort <= SMALL_EFFORT_MAX {
             self.forget_large(key.hash);
             return measure(entry);
         }
@@ -110,13 +116,14 @@ impl DbMemory {
             self.drop_deleted_from_queue();
         }
         let value = self.large.entry(key.hash).or_default();
-        let growth = growth.map(|growth| value.growth + growth);
+        let is_similar = effort.abs_diff(value.effort) <= effort / REMEASURE_DIVISOR as usize;
+        let growth = growth.filter(|_| is_similar).map(|growth| value.growth + growth);
         match growth.filter(|growth| growth.abs() < value.measured / REMEASURE_DIVISOR) {
             Some(growth) => {
                 value.growth = growth;
                 self.stale.extend((!std::mem::replace(&mut value.is_queued, true)).then_some(key));
             }
-            None => (value.measured, value.growth) = (measure(entry), 0),
+            None => (value.measured, value.effort, value.growth) = (measure(entry), effort, 0),
         }
         value.measured + value.growth
     }
@@ -148,7 +155,10 @@ impl DbMemory {
 
 fn measure(entry: &Entry) -> i64 {
     let heap_bytes = entry.obj().map_or(0, |obj| obj.heap_bytes(SIZE_SAMPLES));
-    (TABLE_BYTES_PER_KEY + allocation_bytes(entry.size()) + heap_bytes) as i64
+    (TABLE_BYTES_PER_KEY
+        + allocation_bytes(entry.size())
+        + heap_bytes
+        + DbIndexes::bytes_for(entry)) as i64
 }
 
 impl Db {
@@ -200,6 +210,7 @@ impl Db {
     }
 
     /// Adds the changes of this shard to the totals: all if `is_exact`, and otherwise large ones.
+    #[inline]
     pub(super) fn publish_memory(&mut self, is_exact: bool) {
         let is_empty = self.is_empty();
         let Some(memory) = &mut self.memory else { return };
@@ -208,7 +219,8 @@ impl Db {
         }
         let bytes = memory.bytes.unwrap_or(memory.lap_bytes).max(0);
         let pending = if is_empty { 0 } else { self.pending.get().max(0) };
-        let tolerance = if is_exact { 0 } else { bytes / PUBLISH_DIVISOR };
+        let tolerance =
+            if is_exact { 0 } else { UNPUBLISHED_BYTES_MAX.min(bytes / PUBLISH_DIVISOR) };
         self.counts.set_memory([bytes, pending], tolerance as u64);
     }
 
@@ -239,7 +251,7 @@ impl Db {
         memory.stale.shrink_to(4);
     }
 
-    /// Advances the lap by a few buckets. Returns `true` if the first lap has ended.
+    /// Advances the lap by a few buckets. Returns `false` if that was part of the first lap.
     fn advance_memory_lap(&mut self) -> bool {
         let memory = self.memory.get_or_insert_default();
         let is_counted = memory.bytes.is_some();
@@ -267,13 +279,13 @@ impl Db {
             budget = if was_slow { 0 } else { budget - usize::from(!table.is_empty()) };
         }
         (memory.bytes, memory.lap) = (Some(std::mem::take(&mut memory.lap_bytes)), (0, 0));
-        true
+        is_counted
     }
 }
 
 impl ShardData {
     /// Runs one step of the background scan on the first database from number `first` on, or stops
-    /// counting it unless `is_enabled`. Returns its number, and whether all its keys are counted.
+    /// counting it unless `is_enabled`. Returns its number, and whether all its keys were counted.
     pub fn count_memory(&mut self, first: u16, is_enabled: bool) -> Option<(u16, bool)> {
         let (number, db, locked) = self.next_db_and_locks(first)?;
         if !is_enabled || db.tables.is_empty() {

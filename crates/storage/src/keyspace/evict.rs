@@ -362,7 +362,9 @@ impl Keyspace<'_> {
         let shard = self.shard(self.store.shards.of_slot(slot));
         let name = SmallVec::<[u8; 64]>::from(shard.db(db).find_hash(slot, hash)?.key_bytes());
         let key = Key { bytes: &name, hash, slot };
-        let entry = self.db_for_key_mut(db, &key).remove(&key)?;
+        let part = self.db_for_key_mut(db, &key);
+        let entry = part.remove(&key)?;
+        part.publish_memory(true);
         self.before_document_write(db, &key, Some(&entry));
         self.stats.evicted_keys.add(1);
         self.with_db(db).changed(&key, NotifyClass::EVICTED, "evicted", 0);

@@ -11,7 +11,10 @@
 //! The type of an entry never changes in place. Command handlers know nothing of this module: a
 //! mutable lookup notes an indexed value, and the write hook (`changes.rs`) calls `on_change`.
 
+use tsubame_base::sys::allocation_bytes;
+
 use super::db::Db;
+use super::db_memory::TABLE_BYTES_PER_KEY;
 use super::entry::Entry;
 use super::fields::FieldExpiryIndex;
 use super::key::{Key, KeyId};
@@ -27,6 +30,13 @@ pub(super) struct DbIndexes {
 impl DbIndexes {
     pub(super) fn is_empty(&self) -> bool {
         self.field_expiries.len() == 0 && self.labels.is_empty()
+    }
+
+    /// Returns about the memory that the indexes need for an entry, in bytes.
+    pub(super) fn bytes_for(entry: &Entry) -> usize {
+        // The name, its expiry time and their lengths.
+        let for_fields = |_| TABLE_BYTES_PER_KEY + allocation_bytes(entry.key_bytes().len() + 10);
+        entry.min_field_expiry_ms().map_or(0, for_fields) + LabelIndex::bytes_for(entry)
     }
 
     /// Returns a lower bound of the expiry times of the entry's hash fields.

@@ -96,6 +96,16 @@ impl ShardData {
 }
 
 impl LabelIndex {
+    /// Returns about the memory that the postings of an entry take, with the free space of the maps.
+    pub(super) fn bytes_for(entry: &Entry) -> usize {
+        const KEY_BYTES: usize = 92;
+        const LABEL_BYTES: usize = 44;
+        let labels = has_labeled_type(entry).then(|| labels_of(entry)).flatten();
+        labels.filter(|it| !it.is_empty()).map_or(0, |labels| {
+            KEY_BYTES + entry.key_bytes().len() + LABEL_BYTES * label_hashes(&labels).count()
+        })
+    }
+
     /// Indexes an entry, or updates its postings.
     #[inline]
     pub(super) fn on_insert(&mut self, hash: u64, entry: &Entry) {

@@ -10,7 +10,7 @@ use super::weights;
 use crate::common::Result;
 use crate::common::topology::Member;
 
-pub(super) const REMEDY: &str = "Raise that limit, or use --allow-eviction";
+const REMEDY: &str = "Raise that limit, or use --allow-eviction";
 
 pub(super) async fn check(members: &[Member], plan: &Plan) -> Result<()> {
     if plan.allows_eviction {

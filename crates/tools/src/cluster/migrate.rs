@@ -10,7 +10,7 @@ use tsubame_cluster::SlotSet;
 use tsubame_cluster::import_limit::NO_ROOM_FOR_IMPORT;
 
 use super::apply::{range_args, retry};
-use super::capacity::{self, REMEDY};
+use super::capacity;
 use super::plan::{Move, Plan};
 use crate::common::topology::{Cluster, Member};
 use crate::common::{Error, Node, Result, Session, wait_for};
@@ -139,8 +139,11 @@ async fn migrate(
             Some(job) => find_cause(session, &job, target).await,
             None => "the source no longer lists it".to_owned(),
         };
-        let advice =
-            if cause == NO_ROOM_FOR_IMPORT { REMEDY } else { "Run the command again to continue" };
+        let advice = if cause == NO_ROOM_FOR_IMPORT {
+            "Raise that limit or the one in its database-limits, or use --allow-eviction"
+        } else {
+            "Run the command again to continue"
+        };
         Err(Error::Other(format!(
             "the migration from {} to {} failed: {cause}. {advice}",
             source.address, target.address

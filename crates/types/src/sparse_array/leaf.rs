@@ -7,6 +7,7 @@
 use std::ops::{Range, RangeInclusive};
 
 use smallvec::SmallVec;
+use tsubame_base::sys::allocation_bytes;
 use tsubame_base::sys::defrag::Defrag;
 
 /// A leaf above this size has only one element.
@@ -56,7 +57,7 @@ impl Leaf {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.0.len()
+        allocation_bytes(self.0.len().next_multiple_of(GROWTH_BYTES))
     }
 
     /// Stores an element. [`Leaf::split`] must follow.

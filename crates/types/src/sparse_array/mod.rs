@@ -63,6 +63,11 @@ impl SparseArray {
         self.root.as_ref().map_or_else(Size::default, |root| root.span.size)
     }
 
+    /// Returns the memory outside this struct, in bytes.
+    pub fn heap_bytes(&self) -> usize {
+        self.size().bytes.saturating_sub(size_of::<Subtree>())
+    }
+
     pub fn is_empty(&self) -> bool {
         self.root.is_none()
     }

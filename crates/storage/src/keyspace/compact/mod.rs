@@ -149,6 +149,18 @@ impl Keyspace<'_> {
         let (limit, uncounted) = (compaction.memory_limit(), &compaction.uncounted_bytes);
         !self.store.is_scratch()
             && (limit == 0 || uncounted.load(Ordering::Relaxed) < limit / UNCOUNTED_DIVISOR)
+            && (!self.store.config.database_limits.is_set() || self.has_quota_to_expand())
+    }
+
+    /// Near its quota, reads must not give a database work for the urgent sweep.
+    #[cold]
+    fn has_quota_to_expand(&self) -> bool {
+        let (quota, totals) =
+            (self.store.config.database_limits.get(self.db).quota, &self.store.totals);
+        let (used, pending) = (totals.memory(self.db), totals.pending_bytes(self.db));
+        quota == 0
+            || used + pending / 2 < quota / 8 * 7
+            || used < quota && pending < quota / UNCOUNTED_DIVISOR
     }
 
     /// Expands a compact entry in place, and returns it.

@@ -19,6 +19,7 @@ pub(crate) use descriptor::{find_array_type, find_module_type, module_name, modu
 pub use digest::Digest;
 pub(super) use extension::Placeholder;
 pub use extension::{CorruptValue, DefragmentBox, Extension, ItemReader};
+pub use tsubame_base::sys::allocation_bytes;
 pub use tsubame_base::sys::defrag::{Cursor as DefragCursor, Defrag};
 use tsubame_types::snapshot::IncrementalSnapshot;
 pub use tsubame_types::snapshot::ModuleItem;
