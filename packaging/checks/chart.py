@@ -36,6 +36,7 @@ ALERTS = {
     "TsubameMemoryHigh": tuple(
         {"redis_memory_used_bytes": "95x20", "redis_memory_max_bytes": "100x20", "redis_mem_not_counted_for_eviction_bytes": values}
         for values in ("0x20", "10x20")),
+    "TsubameDatabaseFull": tuple({'tsubame_db_rejected_commands_total,db="db1"': values} for values in ("0+1x20", "9x20")),
     "TsubamePersistenceFailing": ({"redis_aof_last_write_status": "0x20", "redis_rdb_last_bgsave_status": "1x20"},
                                   {"redis_aof_last_write_status": "1x20", "redis_rdb_last_bgsave_status": "1x20"}),
     "TsubameConnectionsRejected": ({"redis_rejected_connections_total": "0+1x20"}, {"redis_rejected_connections_total": "9x20"}),
@@ -121,8 +122,23 @@ def check_alerts(_: Path, work: Path) -> None:
     require("helm", "promtool")
     check_rules(rules(), ALERTS, work)
     check_rules(rules(GROUP), ALERTS | GROUP_ALERTS, work)
+    check_rules(rules("--set=config.maxmemory-policy=allkeys-lru,config.database-limits=0 evict none"),
+                with_database_limits(ALERTS), work)
     with_tier = {alert: cases for alert, cases in ALERTS.items() if alert != "TsubameMemoryHigh"}
     check_rules(rules(TIERED), with_tier | TIERED_ALERTS, work)
+
+
+def with_database_limits(alerts: dict) -> dict:
+    """A full node raises its alerts if the protected database 0 has the data, whatever maxmemory-policy says."""
+    def databases(policy: str, protected: int, cached: int) -> dict:
+        series = {f'redis_instance_info,maxmemory_policy="{policy}"': "1x20"}
+        for db, own_policy, size in ("db0", "noeviction", protected), ("db1", "allkeys-lru", cached):
+            series |= {f'tsubame_db_info,db="{db}",maxmemory_policy="{own_policy}"': "1x20",
+                       f'tsubame_db_memory_used_bytes,db="{db}"': f"{size}x20", f'redis_db_keys,db="{db}"': f"{size}x20"}
+        return series
+
+    return alerts | {name: (full | databases("allkeys-lru", 90, 0), full | databases("noeviction", 10, 80))
+                     for name, (full, _) in alerts.items() if name in ("TsubameMemoryHigh", "TsubameTierUsageHigh", "TsubameTierFull")}
 
 
 def with_pod_labels(series: str) -> str:

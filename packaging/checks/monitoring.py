@@ -57,6 +57,7 @@ def check_alert_file(_: Path, work: Path) -> None:
     ]:
         cases[name] = (cases[name][0], cases[name][0] | {exemption: "1x20"})
     chart.check_rules(ALERT_FILE.read_text(), cases, work)
+    chart.check_rules(ALERT_FILE.read_text(), chart.with_database_limits(cases), work)
 
 
 def get(path: str, **parameters: str) -> dict:
@@ -126,6 +127,7 @@ def check_prometheus(server: Path, work: Path) -> None:
         client = Client("127.0.0.1")
         wait_for("a write", lambda: client.call("SET", "key", "value") == "OK")
         assert client.call("INCR", "key").startswith("ERR")
+        assert client.call("CONFIG", "SET", "database-limits", "1 evict all") == "OK"
 
         dashboard = json.loads(DASHBOARD.read_text())
         for variable in dashboard["templating"]["list"]:

@@ -66,17 +66,27 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The system clock of {{ $labels.instance }} differs from the clock of its shard by more than a second.
-      # A cache, and a node with tiered storage, are expected to be full.
+      # A cache, and a node with tiered storage, are expected to be full. With database-limits, the
+      # policy of each database decides whether it is a cache.
       - alert: TsubameMemoryHigh
         expr: >-
           (redis_memory_used_bytes{job=~"tsubame.*"} - redis_mem_not_counted_for_eviction_bytes{job=~"tsubame.*"}
+          - (sum without (db) (tsubame_db_memory_used_bytes{job=~"tsubame.*"}
+          and ignoring (maxmemory_policy) tsubame_db_info{job=~"tsubame.*", maxmemory_policy=~"allkeys.*"})
+          or 0 * redis_memory_used_bytes{job=~"tsubame.*"})
           > 0.9 * (redis_memory_max_bytes{job=~"tsubame.*"} > 0))
-          unless on (job, instance) redis_instance_info{job=~"tsubame.*", maxmemory_policy=~"allkeys.*"}
+          unless on (job, instance) (redis_instance_info{job=~"tsubame.*", maxmemory_policy=~"allkeys.*"}
+          unless on (job, instance) tsubame_db_info{job=~"tsubame.*"})
           unless on (job, instance) tsubame_tiered_size_bytes{job=~"tsubame.*"}
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: The node {{ $labels.instance }} uses more than 90% of maxmemory.
+      - alert: TsubameDatabaseFull
+        expr: increase(tsubame_db_rejected_commands_total{job=~"tsubame.*"}[5m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The database {{ $labels.db }} of {{ $labels.instance }} has refused writes at its quota.
       - alert: TsubamePersistenceFailing
         expr: >-
           redis_rdb_last_bgsave_status{job=~"tsubame.*"} == 0
@@ -123,17 +133,23 @@ groups:
           summary: The node {{ $labels.instance }} cannot read some values from its tiered storage.
       - alert: TsubameTierUsageHigh
         expr: >-
-          (tsubame_tiered_used_bytes{job=~"tsubame.*"} > 0.7 * tsubame_tiered_size_bytes{job=~"tsubame.*"})
-          unless on (job, instance) redis_instance_info{job=~"tsubame.*", maxmemory_policy=~"allkeys.*"}
+          (tsubame_tiered_used_bytes{job=~"tsubame.*"} > 0.7 * tsubame_tiered_size_bytes{job=~"tsubame.*"}
+          unless on (job, instance) (redis_db_keys{job=~"tsubame.*"} > 0
+          and ignoring (maxmemory_policy) tsubame_db_info{job=~"tsubame.*", maxmemory_policy=~"allkeys.*"}))
+          unless on (job, instance) (redis_instance_info{job=~"tsubame.*", maxmemory_policy=~"allkeys.*"}
+          unless on (job, instance) tsubame_db_info{job=~"tsubame.*"})
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: The tiered storage of {{ $labels.instance }} is more than 70% full.
       - alert: TsubameTierFull
         expr: >-
-          (tsubame_tiered_full{job=~"tsubame.*"} == 1
+          ((tsubame_tiered_full{job=~"tsubame.*"} == 1
           or tsubame_tiered_exhausted{job=~"tsubame.*"} == 1)
-          unless on (job, instance) redis_instance_info{job=~"tsubame.*", maxmemory_policy=~"allkeys.*"}
+          unless on (job, instance) (redis_db_keys{job=~"tsubame.*"} > 0
+          and ignoring (maxmemory_policy) tsubame_db_info{job=~"tsubame.*", maxmemory_policy=~"allkeys.*"}))
+          unless on (job, instance) (redis_instance_info{job=~"tsubame.*", maxmemory_policy=~"allkeys.*"}
+          unless on (job, instance) tsubame_db_info{job=~"tsubame.*"})
         for: 1m
         labels: { severity: critical }
         annotations:

@@ -58,6 +58,7 @@ static FILES: &[File] = files! {
     "/cluster.js" "text/javascript" "cluster.js",
     "/consistency.js" "text/javascript" "consistency.js",
     "/console.js" "text/javascript" "console.js",
+    "/databases.js" "text/javascript" "databases.js",
     "/dom.js" "text/javascript" "dom.js",
     "/edit.js" "text/javascript" "edit.js",
     "/escapes.js" "text/javascript" "escapes.js",

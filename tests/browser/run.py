@@ -9,6 +9,7 @@ README screenshots are taken instead of running the tests. They look best with t
 """
 
 import argparse
+import os
 import re
 import shutil
 import subprocess
@@ -123,6 +124,22 @@ class Tests(BrowsingTests, ClusterTests, EditingTests, GroupTests):
             for _ in range(2):
                 page.wait_for_event("response", lambda response: "tiered" in (response.request.post_data or ""))
             expect(page.get_by_role("region", name="Tiered storage")).to_have_count(0)
+
+    def test_databases_are_shown_only_if_they_have_limits(self):
+        limits = "0 evict none, 1 evict all maxmemory 64kb rate 5000"
+        with server(self.binary, "--database-limits", limits) as (port, address), self.page(address, viewport=PHONE) as page:
+            redis, table = Redis(port), page.get_by_role("region", name="Databases")
+            queue, cache = (table.get_by_role("row").nth(at).get_by_role("cell") for at in (1, 2))
+            expect(cache).to_have_text(["1", "allkeys-lru", "0 B", "64 KB", "5k/s", "0", "0", "0"])
+            redis("SELECT", 1)
+            for number in range(100):
+                redis("SET", number, os.urandom(2000).hex())
+            expect(cache.nth(2)).to_contain_text("KB")
+            expect(cache.nth(5)).to_have_text(re.compile(r"[1-9]\d"))
+            expect(queue).to_have_text(["0", "noeviction", "0 B", "no limit", "no limit", "0", "0", "0"])
+            assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
+            redis("CONFIG", "SET", "database-limits", "")
+            expect(table).to_have_count(0)
 
     def test_every_type_can_be_read(self):
         shown = {

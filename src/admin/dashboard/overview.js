@@ -3,6 +3,7 @@
 import { Chart } from './charts.js'
 import { Loading, Card, ErrorMessage, ToggleGroup, Table, formatBytes, formatCount, formatMicros, html, useQuery, useState } from './dom.js'
 import { Events } from './cluster.js'
+import { Databases } from './databases.js'
 import { fetchNodes } from './routing.js'
 import { Totals, useNodeStats } from './nodes.js'
 import { run } from './server.js'
@@ -154,6 +155,7 @@ export function Overview({ server, error, samples, events, seconds, theme, timeR
       ${stats.map(([name, value, note]) => html`<div key=${name}><dt>${name}</dt><dd>${value}</dd><dd class="more">${note}</dd></div>`)}
     </dl>
     <${TieredStorage} />
+    <${Databases} />
     <div class="charts">
       ${charts.map(chart => html`<${Chart} key=${chart.id ?? chart.title} ...${chart} times=${times} from=${from} now=${server.now} theme=${theme} />`)}
     </div>

@@ -303,6 +303,11 @@ fn write_database_limits(page: &mut Exposition, fields: &Fields<'_>) {
             family.sample(&[("db", &format!("db{db}"))], subfield(line, name));
         }
     }
+    let mut family = page.family("tsubame_db_info", Gauge, "The eviction policy of a database.");
+    for (db, line) in lines() {
+        let policy = subfield(line, "maxmemory_policy");
+        family.sample(&[("db", format!("db{db}").as_str()), ("maxmemory_policy", policy)], 1);
+    }
 }
 
 fn write_errors(page: &mut Exposition, fields: &Fields<'_>) {

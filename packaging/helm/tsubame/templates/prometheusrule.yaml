@@ -76,7 +76,8 @@ spec:
             summary: The system clock of {{ $pod }} differs from the clock of its shard by more than a second.
         {{- end }}
         {{- /* A cache that evicts keys is expected to be full. */}}
-        {{- $isCache := hasPrefix "allkeys" (get .Values.config "maxmemory-policy") }}
+        {{- $isCache := and (hasPrefix "allkeys" (get .Values.config "maxmemory-policy")) (not (get .Values.config "database-limits")) }}
+        {{- $ofCaches := printf "and ignoring (maxmemory_policy) tsubame_db_info{%s, maxmemory_policy=~\"allkeys.*\"}" $matchers }}
         {{- if .Values.tieredStorage.enabled }}
         - alert: TsubameTierFailing
           expr: tsubame_tiered_failing{{ $nodes }} == 1
@@ -91,13 +92,17 @@ spec:
             summary: The node {{ $pod }} cannot read some values from its tiered storage.
         {{- if not $isCache }}
         - alert: TsubameTierUsageHigh
-          expr: tsubame_tiered_used_bytes{{ $nodes }} > 0.7 * tsubame_tiered_size_bytes{{ $nodes }}
+          expr: >-
+            tsubame_tiered_used_bytes{{ $nodes }} > 0.7 * tsubame_tiered_size_bytes{{ $nodes }}
+            unless on (pod) (redis_db_keys{{ $nodes }} > 0 {{ $ofCaches }})
           for: 10m
           labels: { severity: warning }
           annotations:
             summary: The tiered storage of {{ $pod }} is more than 70% full.
         - alert: TsubameTierFull
-          expr: tsubame_tiered_full{{ $nodes }} == 1 or tsubame_tiered_exhausted{{ $nodes }} == 1
+          expr: >-
+            (tsubame_tiered_full{{ $nodes }} == 1 or tsubame_tiered_exhausted{{ $nodes }} == 1)
+            unless on (pod) (redis_db_keys{{ $nodes }} > 0 {{ $ofCaches }})
           for: 1m
           labels: { severity: critical }
           annotations:
@@ -106,12 +111,21 @@ spec:
         {{- /* With tiered storage, the memory in use is always close to maxmemory. */}}
         {{- else if not $isCache }}
         - alert: TsubameMemoryHigh
-          expr: redis_memory_used_bytes{{ $nodes }} - redis_mem_not_counted_for_eviction_bytes{{ $nodes }} > 0.9 * (redis_memory_max_bytes{{ $nodes }} > 0)
+          expr: >-
+            redis_memory_used_bytes{{ $nodes }} - redis_mem_not_counted_for_eviction_bytes{{ $nodes }}
+            - (sum without (db) (tsubame_db_memory_used_bytes{{ $nodes }} {{ $ofCaches }})
+            or 0 * redis_memory_used_bytes{{ $nodes }})
+            > 0.9 * (redis_memory_max_bytes{{ $nodes }} > 0)
           for: 5m
           labels: { severity: warning }
           annotations:
             summary: The node {{ $pod }} uses more than 90% of maxmemory.
         {{- end }}
+        - alert: TsubameDatabaseFull
+          expr: increase(tsubame_db_rejected_commands_total{{ $nodes }}[5m]) > 0
+          labels: { severity: critical }
+          annotations:
+            summary: The database {{ "{{ $labels.db }}" }} of {{ $pod }} has refused writes at its quota.
         - alert: TsubamePersistenceFailing
           expr: redis_rdb_last_bgsave_status{{ $nodes }} == 0 or redis_aof_last_write_status{{ $nodes }} == 0
           for: 1m
