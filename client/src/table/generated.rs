@@ -69,6 +69,12 @@ pub(crate) mod commands {
     pub(crate) static BITFIELD_RO: CommandInfo = CommandInfo { name: "BITFIELD_RO", encoded: b"$11\r\nBITFIELD_RO\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITOP: CommandInfo = CommandInfo { name: "BITOP", encoded: b"$5\r\nBITOP\r\n", words: 1, arity: -4, keys: range(2, -1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITPOS: CommandInfo = CommandInfo { name: "BITPOS", encoded: b"$6\r\nBITPOS\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BLESS: CommandInfo = CommandInfo { name: "BLESS", encoded: b"$5\r\nBLESS\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BLESS_CLEAR: CommandInfo = CommandInfo { name: "BLESS CLEAR", encoded: b"$5\r\nBLESS\r\n$5\r\nCLEAR\r\n", words: 2, arity: 4, keys: range(2, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BLESS_GET: CommandInfo = CommandInfo { name: "BLESS GET", encoded: b"$5\r\nBLESS\r\n$3\r\nGET\r\n", words: 2, arity: 3, keys: range(2, 2, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BLESS_HELP: CommandInfo = CommandInfo { name: "BLESS HELP", encoded: b"$5\r\nBLESS\r\n$4\r\nHELP\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BLESS_SCAN: CommandInfo = CommandInfo { name: "BLESS SCAN", encoded: b"$5\r\nBLESS\r\n$4\r\nSCAN\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::Special, response: ResponsePolicy::Special };
+    pub(crate) static BLESS_SET: CommandInfo = CommandInfo { name: "BLESS SET", encoded: b"$5\r\nBLESS\r\n$3\r\nSET\r\n", words: 2, arity: 4, keys: range(2, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLMOVE: CommandInfo = CommandInfo { name: "BLMOVE", encoded: b"$6\r\nBLMOVE\r\n", words: 1, arity: 6, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLMOVEM: CommandInfo = CommandInfo { name: "BLMOVEM", encoded: b"$7\r\nBLMOVEM\r\n", words: 1, arity: -6, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLMPOP: CommandInfo = CommandInfo { name: "BLMPOP", encoded: b"$6\r\nBLMPOP\r\n", words: 1, arity: -5, keys: counted(2, 1, 0), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -674,6 +680,12 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::BITFIELD_RO,
     &commands::BITOP,
     &commands::BITPOS,
+    &commands::BLESS,
+    &commands::BLESS_CLEAR,
+    &commands::BLESS_GET,
+    &commands::BLESS_HELP,
+    &commands::BLESS_SCAN,
+    &commands::BLESS_SET,
     &commands::BLMOVE,
     &commands::BLMOVEM,
     &commands::BLMPOP,

@@ -240,6 +240,8 @@ fn read_next_piece(cx: &mut Cx<'_>, key: &[u8], offset: i64) -> CommandResult {
 #[derive(Default)]
 struct RestoreOptions {
     replace: bool,
+    /// An extension of Tsubame, with which MIGRATE moves the flag of BLESS.
+    no_evict: bool,
     is_absolute: bool,
     usage: Option<Usage>,
 }
@@ -251,6 +253,8 @@ fn parse_options(args: &Args<'_>) -> Result<RestoreOptions, CommandError> {
         let has_value = index + 1 < args.len();
         if args.is(index, "replace") {
             options.replace = true;
+        } else if args.is(index, "no-evict") {
+            options.no_evict = true;
         } else if args.is(index, "absttl") {
             options.is_absolute = true;
         } else if args.is(index, "idletime")
@@ -309,21 +313,22 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         payload = rdb::with_checksum(&payload).into();
     }
     let accepts_newer = accepts_newer_rdb(cx.server);
-    let entry = match rdb::restore(&payload, key.bytes, expires_at_ms, &limits, 0, accepts_newer) {
-        Ok(Decoded::Entry(entry)) => entry,
-        Ok(Decoded::Empty | Decoded::Expired) => {
-            return Err(CommandError::InvalidPayload("Bad data format".to_owned()));
-        }
-        Err(error) => {
-            if let PayloadError::Content { encoding, error } = &error {
-                tracing::warn!(
-                    "RESTORE rejected a corrupt payload: {encoding} integrity check failed, \
-                     {error}"
-                );
+    let mut entry =
+        match rdb::restore(&payload, key.bytes, expires_at_ms, &limits, 0, accepts_newer) {
+            Ok(Decoded::Entry(entry)) => entry,
+            Ok(Decoded::Empty | Decoded::Expired) => {
+                return Err(CommandError::InvalidPayload("Bad data format".to_owned()));
             }
-            return Err(CommandError::InvalidPayload(error.to_string()));
-        }
-    };
+            Err(error) => {
+                if let PayloadError::Content { encoding, error } = &error {
+                    tracing::warn!(
+                        "RESTORE rejected a corrupt payload: {encoding} integrity check failed, \
+                     {error}"
+                    );
+                }
+                return Err(CommandError::InvalidPayload(error.to_string()));
+            }
+        };
     if expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at)) {
         if cx.ks.delete(&key) {
             cx.ks.propagate_as_delete(&key);
@@ -332,7 +337,9 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     } else {
         let is_portable = rdb::is_portable(args.at(3)) && *payload == *args.at(3);
         propagate_restore(cx, args, &entry, (is_portable, options.is_absolute));
-        let old_kind = cx.ks.peek(&key).map(|old| old.kind());
+        let old = cx.ks.peek(&key);
+        let old_kind = old.map(|old| old.kind());
+        entry.set_blessed(options.no_evict || old.is_some_and(|old| old.is_blessed()));
         cx.ks.remove_silently(&key);
         cx.ks.insert_entry(&key, entry);
         cx.ks.changed(&key, NotifyClass::GENERIC, "restore", 1);

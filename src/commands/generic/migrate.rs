@@ -277,8 +277,13 @@ fn write_restore(
         .map_err(|error| CommandError::text(error.to_string()))?;
     let name: &[u8] = if server.is_cluster { b"RESTORE-ASKING" } else { b"RESTORE" };
     let mut digits = itoa::Buffer::new();
-    let parts = [name, key.bytes, digits.format(ttl_ms).as_bytes(), &payload, b"REPLACE"];
-    write_command(out, parts[..4 + usize::from(replace)].iter().copied());
+    let parts = [name, key.bytes, digits.format(ttl_ms).as_bytes(), &payload];
+    // Another server refuses the second option, so the key stays here instead of losing its flag.
+    let options = [replace.then_some(&b"REPLACE"[..]), found.is_blessed().then_some(b"NO-EVICT")];
+    write_command(
+        out,
+        Vec::from_iter(parts.into_iter().chain(options.into_iter().flatten())).into_iter(),
+    );
     Ok(true)
 }
 

@@ -1,5 +1,6 @@
 //! Commands that work on keys of any type.
 
+mod bless;
 mod delete;
 mod dump;
 mod expire;
@@ -15,6 +16,7 @@ pub(crate) use object::encoding_of;
 pub(super) use scan::{ScanOptions, ScanPage, pattern_slot, scan_tables};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
+    bless::COMMANDS,
     delete::COMMANDS,
     expire::COMMANDS,
     migrate::COMMANDS,

@@ -164,6 +164,7 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let found = cx.ks.peek(&from).expect("the key was just read");
     offload_if_expensive(copy_steps(found), cx.can_offload)?;
     let mut entry = found.duplicate(to.bytes, found.expires_at_ms());
+    entry.set_blessed(found.is_blessed());
     if let Some(Obj::Extension(value)) = entry.obj_mut() {
         value.unshare();
     }

@@ -94,6 +94,7 @@ pub(in crate::commands) struct ScanOptions<'a> {
     count: usize,
     /// The TYPE filter, which is a valid type name.
     kind: Option<&'static str>,
+    only_blessed: bool,
 }
 
 /// The names that one call has found, as bulk strings.
@@ -134,7 +135,7 @@ impl<'a> ScanOptions<'a> {
         mut index: usize,
         mut parse_other: impl FnMut(usize) -> Result<usize, CommandError>,
     ) -> Result<Self, CommandError> {
-        let mut options = Self { pattern: None, count: 10, kind: None };
+        let mut options = Self { pattern: None, count: 10, kind: None, only_blessed: false };
         while index < args.len() {
             let has_more = index + 1 < args.len();
             if args.is(index, "count") && has_more {
@@ -173,6 +174,21 @@ fn parse_type_name(identity: Identity, name: &[u8]) -> Result<&'static str, Comm
 fn scan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let cursor = scan_args::parse_cursor(args.at(1))?;
     let options = ScanOptions::parse(cx.server.config.identity(), args, 2)?;
+    scan_from(cx, cursor, &options)
+}
+
+/// Implements `BLESS SCAN cursor flag [COUNT count]`, whose flag has been checked.
+pub(super) fn scan_blessed(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let cursor = scan_args::parse_cursor(args.at(2))?;
+    let count = match args.len() {
+        4 => COUNT_MAX,
+        6 if args.is(4, "count") => ScanOptions::parse(cx.server.config.identity(), args, 4)?.count,
+        _ => return Err(CommandError::Syntax),
+    };
+    scan_from(cx, cursor, &ScanOptions { pattern: None, count, kind: None, only_blessed: true })
+}
+
+fn scan_from(cx: &mut ManualCx<'_>, cursor: u64, options: &ScanOptions<'_>) -> CommandResult {
     let store = &cx.server.engine.store;
     // All keys that match a pattern with a literal hash tag are in one slot.
     let only_slot = options.pattern.and_then(pattern_slot).filter(|_| store.is_per_slot());
@@ -189,7 +205,7 @@ fn scan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         None => tables,
     };
     let mut found = ScanPage::default();
-    (table, position) = scan_tables(cx, table..end, position, &options, &mut found)?;
+    (table, position) = scan_tables(cx, table..end, position, options, &mut found)?;
     let is_done = table >= end;
     let cursor = if is_done { 0 } else { (table as u64) << POSITION_BITS | position };
     found.write_reply(itoa::Buffer::new().format(cursor), &mut cx.reply);
@@ -293,13 +309,16 @@ fn scan_table(
         true => db.slot_table(slot).filter(|_| !ks.store.is_slot_hidden(slot)),
         false => db.table(0),
     };
-    let Some(table) = table else { return 0 };
+    let Some(table) = table.filter(|_| !options.only_blessed || db.has_blessed(slot)) else {
+        return 0;
+    };
     let mut expired = Vec::new();
     loop {
         position = table.scan_page(position, |entry| {
             *visited += 1;
             if options.kind.is_none_or(|kind| entry.kind().name() == kind)
                 && options.matches(entry.key_bytes())
+                && (!options.only_blessed || entry.is_blessed())
             {
                 match entry.expires_at_ms().is_none_or(|at| at > expiry_cutoff_ms) {
                     true => found.push(entry.key_bytes()),

@@ -404,7 +404,7 @@ impl Executor {
         cycle: impl FnOnce(&mut Self, &mut Sampler, u64) -> Relief,
     ) -> Relief {
         let worker_count = self.server.worker_count();
-        let scope = EvictionScope::new(&self.server.config, db);
+        let scope = EvictionScope::new(self.store(), db);
         let is_shared = worker_count >= SHARING_WORKERS_MIN || db.is_some();
         let borrow = |idle: &mut Vec<Box<Sampler>>| {
             idle.iter().rposition(|it| it.scope.db == db).map(|at| idle.swap_remove(at))

@@ -110,9 +110,11 @@ impl Executor {
 
     /// Returns `true` if a database has keys that may be evicted now.
     pub(super) fn may_evict_from(&self, db: u16) -> bool {
-        let config = &self.server.config;
-        !config.import_mode.get()
-            && EvictionScope::new(config, Some(db)).eligible_dbs(self.store()).next().is_some()
+        !self.server.config.import_mode.get()
+            && EvictionScope::new(self.store(), Some(db))
+                .eligible_dbs(self.store())
+                .next()
+                .is_some()
     }
 
     /// Returns `None` without a quota, and for the moment that a `CONFIG SET` takes.

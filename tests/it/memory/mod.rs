@@ -1,5 +1,6 @@
 //! Memory use and its limits: buffers, compact entries, eviction, expiry and defragmentation.
 
+mod bless;
 mod buffers;
 mod compact;
 pub(crate) mod database_limits;

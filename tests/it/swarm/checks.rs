@@ -333,6 +333,12 @@ fn check_memory(server: &Server, is_tiered: bool) {
 fn digests(server: &Server) -> BTreeMap<String, String> {
     let mut client = server.client();
     let keys: Vec<String> = items(client.call(&["KEYS", "*"])).iter().map(text).collect();
+    let page = items(client.call(&["BLESS", "SCAN", "0", "NO-EVICT"])).remove(1);
+    let mut blessed = Vec::from_iter(items(page).iter().map(text));
+    let mut expected = Vec::from_iter(keys.iter().filter(|key| key.contains(":blessed:")).cloned());
+    blessed.sort();
+    expected.sort();
+    assert_eq!(blessed, expected, "the flags on port {}", server.port);
     let digests = items(client.call(&[command!["DEBUG", "DIGEST-VALUE"], keys.clone()].concat()));
     keys.into_iter().zip(digests.iter().map(text)).collect()
 }

@@ -18,6 +18,7 @@
 //! | `transfers` | ids of scripts and transactions |
 //! | `account:N` | balances that each transfer changes; their sum is zero |
 //! | `count` | the number of transfers |
+//! | `blessed:N` | strings with a TTL and the flag of BLESS |
 //! | `cache:N`, `brief:N` | untracked strings with a TTL, for eviction and expiry |
 //! | `record:N` | untracked hashes with the same fields, and strings with the same text |
 //! | `event:N` | untracked strings that cause one keyspace event; see `pubsub.rs` |
@@ -453,7 +454,12 @@ impl<'a> Workload<'a> {
     fn fill_cache(&mut self, group: usize) {
         let value = "v".repeat(*[100, 5_000, 40_000].choose(&mut self.rng).expect("some"));
         let set = |_| command!["SET", self.any_key(group, "cache", CACHE_KEYS), value, "EX", 9999];
-        let commands: Vec<Command> = (0..4).map(set).collect();
+        let mut commands: Vec<Command> = (0..4).map(set).collect();
+        let bless = "redis.call('SET', KEYS[1], 'v', 'EX', 9999) redis.call('BLESS', 'SET', KEYS[1], 'NO-EVICT')";
+        // With a blessed key, eviction takes the same path as with the rules of databases.
+        if self.plan.has(Feature::Scripts) {
+            commands.push(command!["EVAL", bless, 1, self.any_key(group, "blessed", 20)]);
+        }
         self.send(group, &commands);
     }
 

@@ -1,6 +1,6 @@
-//! The 24 access bits of an entry: an LRU clock in seconds, or an LFU counter.
+//! The 24 access bits of an entry: the flag of `BLESS`, and an LRU clock in seconds or an LFU counter.
 //!
-//! With LFU, the upper 16 bits hold the time of the last decay in minutes, and the lower 8 bits
+//! With LFU, 15 bits hold the time of the last decay in minutes, and the lower 8 bits
 //! hold a logarithmic counter. An access increments the counter with a probability that falls as
 //! the counter grows. The counter is decremented for every `lfu-decay-time` minutes without an
 //! access.
@@ -12,7 +12,10 @@ use tsubame_config::Config;
 
 use super::usage::Usage;
 
-const CLOCK_MASK: u32 = 0x00ff_ffff;
+/// The key is never evicted. An [`AccessClock`] ignores this bit.
+pub(super) const BLESSED: u32 = 1 << 23;
+const CLOCK_MASK: u32 = BLESSED - 1;
+const MINUTES_MASK: u32 = CLOCK_MASK >> 8;
 /// Initial LFU counter. It is above zero so that new keys are not evicted immediately.
 const LFU_INIT_VAL: u32 = 5;
 
@@ -26,7 +29,9 @@ impl Usage {
     /// or `None` if the policy uses neither idle time nor frequency.
     pub fn from_access_bits(bits: u32, now_ms: u64, config: &Config) -> Option<Self> {
         let (access, policy) = (AccessClock::new(now_ms, config), config.maxmemory_policy.get());
-        if policy.is_lfu() {
+        if bits & BLESSED != 0 {
+            Some(Self::Blessed)
+        } else if policy.is_lfu() {
             Some(Self::Frequency(access.frequency(bits) as u8))
         } else {
             // Under `noeviction`, the rule of a database evicts by idle time.
@@ -45,6 +50,7 @@ impl Usage {
                 Some(access.now_s.wrapping_sub(idle) as u32 & CLOCK_MASK)
             }
             (Self::Frequency(counter), Some(_)) => Some(access.minutes() << 8 | u32::from(counter)),
+            (Self::Blessed, _) => Some(access.initial() | BLESSED),
             _ => None,
         }
     }
@@ -129,7 +135,8 @@ impl AccessClock {
         match self.lfu {
             None => self.idle_s(bits) >= seconds,
             Some(_) => {
-                bits & 0xff <= LFU_INIT_VAL || (2..0x8000).contains(&self.minutes_since(bits))
+                bits & 0xff <= LFU_INIT_VAL
+                    || (2..MINUTES_MASK / 2).contains(&self.minutes_since(bits))
             }
         }
     }
@@ -140,16 +147,16 @@ impl AccessClock {
     }
 
     fn minutes(self) -> u32 {
-        (self.now_s / 60) as u32 & 0xffff
+        (self.now_s / 60) as u32 & MINUTES_MASK
     }
 
     fn minutes_since(self, bits: u32) -> u32 {
-        self.minutes().wrapping_sub(bits >> 8) & 0xffff
+        self.minutes().wrapping_sub(bits >> 8) & MINUTES_MASK
     }
 
     fn decayed(self, bits: u32, lfu: LfuConfig) -> u32 {
         let elapsed = self.minutes_since(bits);
-        let elapsed = if elapsed > 0xffff - CLOCK_SKEW_MAX_S / 60 { 0 } else { elapsed };
+        let elapsed = if elapsed > MINUTES_MASK - CLOCK_SKEW_MAX_S / 60 { 0 } else { elapsed };
         let periods = u32::try_from(lfu.decay_minutes).ok().and_then(|n| elapsed.checked_div(n));
         (bits & 0xff).saturating_sub(periods.unwrap_or(0))
     }

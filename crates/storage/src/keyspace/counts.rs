@@ -64,6 +64,8 @@ pub(super) struct KeyCounts {
     /// The counts of each group of tables, followed by those of each table. Empty if there is only
     /// one table.
     parts: Box<[Count]>,
+    /// The blessed keys of the whole database, followed by those of each table. Empty until one is.
+    blessed: Box<[Count]>,
     /// Its shares of [`KeyTotals::memory`] and [`KeyTotals::pending_bytes`].
     memory: [i64; 2],
     shard: Arc<ShardCount>,
@@ -72,13 +74,22 @@ pub(super) struct KeyCounts {
 
 impl KeyCounts {
     pub(super) fn new(shard: Arc<ShardCount>, db: u16) -> Self {
-        Self { total: [0; 2], parts: Box::default(), memory: [0; 2], shard, db }
+        Self {
+            total: [0; 2],
+            parts: Box::default(),
+            blessed: Box::default(),
+            memory: [0; 2],
+            shard,
+            db,
+        }
     }
 
     /// Resets the counts for `tables` empty tables.
     pub(super) fn reset(&mut self, tables: usize) {
         self.shard.add(self.db, negated(std::mem::take(&mut self.total)));
         self.set_memory([0; 2], 0);
+        self.publish_blessed(-1);
+        self.blessed = Box::default();
         let parts = if tables > 1 { tables.div_ceil(GROUP_SIZE) + tables } else { 0 };
         self.parts = vec![[0; 2]; parts].into();
     }
@@ -89,7 +100,9 @@ impl KeyCounts {
         self.shard.add(self.db, negated(self.total));
         let memory = self.memory;
         self.set_memory([0; 2], 0);
+        self.publish_blessed(-1);
         (self.shard, self.db) = (shard, db);
+        self.publish_blessed(1);
         self.set_memory(memory, 0);
     }
 
@@ -125,6 +138,43 @@ impl KeyCounts {
     pub(super) fn clear_table(&mut self, table: TableId) {
         let [keys, volatile] = negated([self.in_table(table, false), self.in_table(table, true)]);
         self.add(table, keys, volatile);
+        if let Some([keys, volatile]) = self.blessed.get(1 + table).copied().map(negated) {
+            self.add_blessed(table, keys, volatile);
+        }
+    }
+
+    /// Like [`KeyCounts::add`], for the keys among them that `BLESS` protects.
+    #[cold]
+    pub(super) fn add_blessed(&mut self, table: TableId, keys: i64, volatile: i64) {
+        if self.blessed.is_empty() {
+            self.blessed = vec![[0; 2]; 1 + (self.parts.len() - self.groups()).max(1)].into();
+        }
+        for at in [0, 1 + table] {
+            let count = &mut self.blessed[at];
+            *count = [count[0].wrapping_add_signed(keys), count[1].wrapping_add_signed(volatile)];
+        }
+        self.shard
+            .totals
+            .iter()
+            .for_each(|(totals, _)| totals.add_blessed(self.db, [keys, volatile]));
+    }
+
+    /// Returns the blessed keys of a table, or of all tables.
+    #[inline]
+    pub(super) fn blessed(&self, table: Option<TableId>, volatile: bool) -> u64 {
+        self.blessed
+            .get(table.map_or(0, |it| 1 + it))
+            .map_or(0, |count| count[usize::from(volatile)])
+    }
+
+    pub(super) fn unblessed(&self, table: TableId, volatile: bool) -> u64 {
+        self.in_table(table, volatile) - self.blessed(Some(table), volatile)
+    }
+
+    fn publish_blessed(&self, sign: i64) {
+        if let (Some(count), Some((totals, _))) = (self.blessed.first(), &self.shard.totals) {
+            totals.add_blessed(self.db, count.map(|it| sign * it as i64));
+        }
     }
 
     pub(super) fn total(&self, volatile: bool) -> u64 {

@@ -253,6 +253,9 @@ impl Db {
         let expiry = entry.expires_at_ms();
         self.expiry_stats.add(expiry);
         self.counts.add(self.table_id(key.slot), 1, expiry.is_some().into());
+        if entry.is_blessed() {
+            self.counts.add_blessed(self.table_id(key.slot), 1, expiry.is_some().into());
+        }
         let field_expiry = self.indexes.on_insert(key, &entry);
         let table = self.table_for_slot_mut(key.slot).expect("tables were just allocated");
         table.insert_unique(key.hash, entry);
@@ -294,8 +297,29 @@ impl Db {
         }
         self.counts.add(self.table_id(key.slot), -1, -i64::from(entry.expires_at_ms().is_some()));
         self.expiry_stats.remove(entry.expires_at_ms());
+        if entry.is_blessed() {
+            let volatile = i64::from(entry.expires_at_ms().is_some());
+            self.counts.add_blessed(self.table_id(key.slot), -1, -volatile);
+        }
         self.indexes.on_remove(&entry);
         Some(entry)
+    }
+
+    /// Sets or clears the flag of `BLESS`. Returns `true` if the key exists and that has changed it.
+    pub(super) fn set_blessed(&mut self, key: &Key<'_>, is_blessed: bool) -> bool {
+        let Some(mut entry) = self.find_mut(key).filter(|it| it.is_blessed() != is_blessed) else {
+            return false;
+        };
+        entry.set_blessed(is_blessed);
+        let (delta, volatile) = (if is_blessed { 1 } else { -1 }, entry.expires_at_ms().is_some());
+        drop(entry);
+        self.counts.add_blessed(self.table_id(key.slot), delta, delta * i64::from(volatile));
+        true
+    }
+
+    /// Returns `true` if the table of a slot has a key that `BLESS` protects.
+    pub fn has_blessed(&self, slot: u16) -> bool {
+        self.counts.blessed(Some(self.table_id(slot)), false) > 0
     }
 
     /// Updates the indexes for a value that has changed in place, or has been loaded.
@@ -319,7 +343,7 @@ impl Db {
         }
         let Some(table) = self.table_for_slot_mut(key.slot) else { return };
         let Some(mut entry) = table.find_mut(key.hash, key.bytes) else { return };
-        let old = entry.expires_at_ms();
+        let (old, is_blessed) = (entry.expires_at_ms(), entry.is_blessed());
         entry.set_expiry(expiry);
         drop(entry);
         if let Some(at) = expiry {
@@ -328,6 +352,9 @@ impl Db {
         let delta = i64::from(expiry.is_some()) - i64::from(old.is_some());
         if delta != 0 {
             self.counts.add(self.table_id(key.slot), 0, delta);
+            if is_blessed {
+                self.counts.add_blessed(self.table_id(key.slot), 0, delta);
+            }
         }
         self.expiry_stats.remove(old);
         self.expiry_stats.add(expiry);
@@ -390,6 +417,9 @@ impl Db {
             }
             listings.iter_mut().for_each(|listing| listing.on_remove(id, entry.hash(), &entry));
             removed_count += 1;
+            if entry.is_blessed() {
+                self.counts.add_blessed(id, -1, -1);
+            }
             self.pending.replace(entry.pending_bytes(), 0);
             self.expiry_stats.remove(entry.expires_at_ms());
             self.indexes.on_remove(&entry);

@@ -54,7 +54,10 @@ impl Keyspace<'_> {
         names.dedup();
         self.take_entries(names, |entry| {
             let placeholder = Obj::placeholder(entry.kind());
-            Some(Entry::object(entry.key_bytes(), placeholder, entry.expires_at_ms()))
+            let mut placeholder =
+                Entry::object(entry.key_bytes(), placeholder, entry.expires_at_ms());
+            placeholder.set_blessed(entry.is_blessed());
+            Some(placeholder)
         })
     }
 

@@ -10,7 +10,7 @@ use rand::rngs::SmallRng;
 use smallvec::SmallVec;
 use tsubame_base::shard::ShardSet;
 use tsubame_config::{Config, EvictionRule, MaxmemoryPolicy};
-use tsubame_types::table::{Ref, prefetch_line};
+use tsubame_types::table::{Pointer, Ref, Table, cursor_for_hash, prefetch_line};
 
 use super::access::AccessClock;
 use super::counts::find_rank;
@@ -41,21 +41,22 @@ pub struct EvictionScope {
     pub policy: MaxmemoryPolicy,
     /// The database that exceeds its quota, or `None` for all databases.
     pub db: Option<u16>,
-    /// Databases can have rules of their own, so the key counts of the shards do not apply.
+    /// Rules of databases or `BLESS` protect keys, so the key counts of the shards do not apply.
     pub has_rules: bool,
 }
 
 impl EvictionScope {
     #[inline]
-    pub fn new(config: &Config, db: Option<u16>) -> Self {
-        let has_rules = db.is_some() || config.database_limits.is_set();
+    pub fn new(Store { config, totals, .. }: &Store, db: Option<u16>) -> Self {
+        let has_rules =
+            db.is_some() || config.database_limits.is_set() || totals.blessed_keys() > 0;
         Self { policy: config.maxmemory_policy.get(), db, has_rules }
     }
 
     /// Returns the databases that have eligible keys.
     pub fn eligible_dbs(self, store: &Store) -> impl Iterator<Item = u16> {
         self.db.map_or(0..store.databases(), |db| db..db + 1).filter(move |db| {
-            let has_keys = |volatile| store.totals.get(*db, volatile) > 0;
+            let has_keys = |volatile| store.totals.has_unblessed(*db, volatile);
             has_keys(false) && needs_expiry(store.config.eviction_rule(*db)).is_some_and(has_keys)
         })
     }
@@ -238,11 +239,35 @@ fn score(policy: MaxmemoryPolicy, access: AccessClock, entry: &Entry) -> u64 {
     }
 }
 
-/// Returns `true` if the rule of database `db` allows the eviction of an entry.
+/// Returns `true` if an entry is not blessed, and the rule of database `db` allows its eviction.
 #[inline]
 fn is_eligible(config: &Config, db: u16, entry: &Entry) -> bool {
-    needs_expiry(config.eviction_rule(db))
-        .is_some_and(|needs| !needs || entry.expires_at_ms().is_some())
+    !entry.is_blessed()
+        && needs_expiry(config.eviction_rule(db))
+            .is_some_and(|needs| !needs || entry.expires_at_ms().is_some())
+}
+
+/// Returns a random entry that is not blessed, and has an expiry time if `volatile` is set. If those
+/// are rare, it is the first one after a random position.
+#[cold]
+fn sample_unblessed<'t>(
+    table: &'t Table<Entry>,
+    volatile: bool,
+    rng: &mut SmallRng,
+) -> Option<Ref<'t, Entry>> {
+    let is_match =
+        |entry: &Entry| !entry.is_blessed() && (!volatile || entry.expires_at_ms().is_some());
+    if let Some(entry) = (0..DENSE_RATIO).find_map(|_| table.random(rng).filter(|it| is_match(it)))
+    {
+        return Some(entry);
+    }
+    let (mut cursor, mut found, mut ends) = (cursor_for_hash(rng.random()), None, 0);
+    while found.is_none() && ends < 2 {
+        cursor = table
+            .scan(cursor, |entry| found = found.or_else(|| is_match(entry).then(|| entry.hash())));
+        ends += usize::from(cursor == 0);
+    }
+    table.find_by_hash(found?)
 }
 
 /// The order in which keys are evicted at one point in time.
@@ -290,6 +315,12 @@ impl Keyspace<'_> {
                 all_sampled = false;
                 continue;
             };
+            if scope.has_rules && self.shard(shard).db(db).counts.blessed(Some(table), volatile) > 0
+            {
+                let table = &self.shard(shard).db(db).tables[table];
+                sample_unblessed(table, volatile, rng).inspect(|entry| offer(db, entry));
+                continue;
+            }
             let shard_db = self.shard_mut(shard).db_mut(db);
             if shard_db.counts.in_table(table, volatile) * DENSE_RATIO
                 >= shard_db.counts.in_table(table, false)
@@ -409,12 +440,12 @@ impl Keyspace<'_> {
         let total: u64 = counts().sum();
         let mut rank = (total > 0).then(|| rng.random_range(0..total))?;
         let (number, db, volatile) = parts[find_rank(counts(), &mut rank)?];
-        if !self.store.importing.has_any() {
+        if !self.store.importing.has_any() && db.counts.blessed(None, volatile) == 0 {
             return Some((number, db.counts.table_of_rank(rank, volatile), volatile));
         }
         let tables = (0..db.tables.len()).map(|table| {
             let is_eligible = !self.store.is_table_importing(shard, table);
-            if is_eligible { db.counts.in_table(table, volatile) } else { 0 }
+            if is_eligible { db.counts.unblessed(table, volatile) } else { 0 }
         });
         Some((number, find_rank(tables, &mut rank)?, volatile))
     }
@@ -434,12 +465,15 @@ impl Keyspace<'_> {
             })
     }
 
-    /// Returns the keys of a database in a shard, without those of importing slots.
+    /// Returns the keys of a database in a shard, without blessed ones and those of importing slots.
     fn eligible_keys(&self, shard: usize, db: &Db, volatile: bool) -> u64 {
-        let (shards, mut keys) = (self.store.shards.count(), db.counts.total(volatile));
+        let (shards, mut keys) = (
+            self.store.shards.count(),
+            db.counts.total(volatile) - db.counts.blessed(None, volatile),
+        );
         if self.store.importing.has_any() {
             for slot in self.store.importing.iter_shard(shard, shards) {
-                keys -= db.counts.in_table(usize::from(slot) / shards, volatile);
+                keys -= db.counts.unblessed(usize::from(slot) / shards, volatile);
             }
         }
         keys

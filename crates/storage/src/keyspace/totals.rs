@@ -23,6 +23,9 @@ pub struct KeyTotals {
     counts: Box<[[AtomicI64; 2]]>,
     /// For each database, its memory and its pending bytes. Neither waits for a commit.
     memory: Box<[[AtomicI64; 2]]>,
+    /// Like `counts` for the keys that `BLESS` protects, and their sum. These do not wait either.
+    blessed: Box<[[AtomicI64; 2]]>,
+    blessed_keys: AtomicI64,
     /// The numbers of groups that have begun and ended. See [`KeyTotals::begin_group`].
     groups: [AtomicU64; 2],
     occupied: [ShardHints; DB_CLASSES as usize],
@@ -47,9 +50,17 @@ pub struct CountChanges {
 
 impl KeyTotals {
     pub(super) fn new(databases: u16) -> Self {
-        let (groups, occupied, blocking) = Default::default();
+        let (blessed_keys, groups, occupied, blocking) = Default::default();
         let zeros = || (0..databases).map(|_| Default::default()).collect();
-        Self { counts: zeros(), memory: zeros(), groups, occupied, blocking }
+        Self {
+            counts: zeros(),
+            memory: zeros(),
+            blessed: zeros(),
+            blessed_keys,
+            groups,
+            occupied,
+            blocking,
+        }
     }
 
     /// Returns the committed number of keys in a database, or of those with an expiry time.
@@ -68,6 +79,27 @@ impl KeyTotals {
     #[inline]
     pub fn pending_bytes(&self, db: u16) -> u64 {
         self.memory[usize::from(db)][1].load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Returns the number of keys in all databases that `BLESS` protects.
+    #[inline]
+    pub fn blessed_keys(&self) -> u64 {
+        self.blessed_keys.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Returns `true` if a database has keys, or keys with an expiry time, that are not blessed.
+    pub(super) fn has_unblessed(&self, db: u16, volatile: bool) -> bool {
+        self.get(db, volatile) as i64
+            > self.blessed[usize::from(db)][usize::from(volatile)].load(Ordering::Relaxed)
+    }
+
+    pub(super) fn add_blessed(&self, db: u16, [keys, volatile]: [i64; 2]) {
+        let [all_total, volatile_total] = &self.blessed[usize::from(db)];
+        for (total, delta) in
+            [(all_total, keys), (volatile_total, volatile), (&self.blessed_keys, keys)]
+        {
+            total.fetch_add(delta, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn add_memory(&self, db: u16, delta: [i64; 2]) {

@@ -55,6 +55,8 @@ enum UndoRecord {
         at: usize,
         bytes: Box<[u8]>,
     },
+    /// The previous flag of `BLESS`. The key may have been deleted since, if an older record has it.
+    Flag { db: u16, key: Box<[u8]>, was_blessed: bool },
     /// A collection with an active undo log was renamed or moved to another database.
     Moved { from: (u16, Box<[u8]>), to: (u16, Box<[u8]>) },
     /// One shard's part of a flushed database. `is_async` is the option of the command.
@@ -69,6 +71,7 @@ impl UndoRecord {
             | Self::Copied { db, .. }
             | Self::Logged { db, .. }
             | Self::Overwritten { db, .. }
+            | Self::Flag { db, .. }
             | Self::Flushed { db, .. } => *db = new_number(*db),
             Self::Moved { from, to } => (from.0, to.0) = (new_number(from.0), new_number(to.0)),
         }
@@ -241,6 +244,14 @@ impl Keyspace<'_> {
         }
     }
 
+    pub(super) fn save_flag(&mut self, key: &Key<'_>, was_blessed: bool) {
+        self.effects.undo.records.push(UndoRecord::Flag {
+            db: self.db,
+            key: key.bytes.into(),
+            was_blessed,
+        });
+    }
+
     fn push_absent(&mut self, db: u16, key: &Key<'_>) {
         self.effects.undo.records.push(UndoRecord::Absent { db, key: key.bytes.into() });
     }
@@ -275,7 +286,9 @@ impl Keyspace<'_> {
         let mut records = std::mem::take(&mut self.effects.undo.records);
         for record in records.drain(..) {
             match record {
-                UndoRecord::Absent { .. } | UndoRecord::Overwritten { .. } => {}
+                UndoRecord::Absent { .. }
+                | UndoRecord::Flag { .. }
+                | UndoRecord::Overwritten { .. } => {}
                 UndoRecord::Copied { db, entry } if self.shares_most(db, &entry) => drop(entry),
                 UndoRecord::Saved { entry, .. } | UndoRecord::Copied { entry, .. } => {
                     self.effects.garbage.push(entry);
@@ -315,6 +328,10 @@ impl Keyspace<'_> {
     pub fn rollback_changes(&mut self) {
         while let Some(record) = self.effects.undo.records.pop() {
             match record {
+                UndoRecord::Flag { db, key, was_blessed } => {
+                    let key = Key::new(&key);
+                    self.db_for_key_mut(db, &key).set_blessed(&key, was_blessed);
+                }
                 UndoRecord::Absent { db, key } => self.discard_key(db, &Key::new(&key)),
                 UndoRecord::Saved { db, entry } | UndoRecord::Copied { db, entry } => {
                     self.restore_entry(db, entry)

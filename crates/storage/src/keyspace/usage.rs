@@ -7,4 +7,6 @@ pub enum Usage {
     Idle(u64),
     /// The LFU counter.
     Frequency(u8),
+    /// The key has the flag `NO-EVICT` of `BLESS`, so its accesses do not matter.
+    Blessed,
 }

@@ -10,7 +10,7 @@ use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{CapacityCheck, unix_us};
 use tsubame_types::table::{Ref, RefMut};
 
-use super::access::AccessClock;
+use super::access::{AccessClock, BLESSED};
 use super::cold_values::LoadedValues;
 use super::db::Db;
 use super::documents::ChangedDocuments;
@@ -497,7 +497,7 @@ impl<'a> Keyspace<'a> {
     fn reset_access(&mut self, key: &Key<'_>) {
         let (db, initial) = (self.db, self.access_clock().initial());
         if let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key) {
-            entry.set_access(initial);
+            entry.set_clock(initial);
         }
     }
 
@@ -610,7 +610,7 @@ impl<'a> Keyspace<'a> {
 
     /// Inserts an entry whose key must not exist.
     pub fn insert_entry(&mut self, key: &Key<'_>, mut entry: Entry) {
-        entry.set_access(self.access_clock().initial());
+        entry.set_clock(self.access_clock().initial());
         if !self.store.is_tiered() {
             // The urgent sweep spares a new key only if it has been accessed again.
             entry.mark_idle();
@@ -629,11 +629,21 @@ impl<'a> Keyspace<'a> {
     /// Sets the idle time or frequency of an existing key, if `maxmemory-policy` tracks that
     /// metric.
     pub fn set_usage(&mut self, key: &Key<'_>, usage: Usage) {
+        debug_assert!(usage != Usage::Blessed, "the key counts would miss the flag");
         let db = self.db;
         if let Some(access) = usage.to_access_bits(self.now_ms, &self.store.config)
             && let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key)
         {
-            entry.set_access(access);
+            entry.set_clock(access);
+        }
+    }
+
+    /// Changes whether an existing key is protected from eviction. The caller reports the change.
+    pub fn set_blessed(&mut self, key: &Key<'_>, is_blessed: bool) {
+        if self.db_for_key_mut(self.db, key).set_blessed(key, is_blessed)
+            && self.effects.undo.is_active()
+        {
+            self.save_flag(key, !is_blessed);
         }
     }
 
@@ -648,13 +658,13 @@ impl<'a> Keyspace<'a> {
         self.created_hash = key.hash;
     }
 
-    /// Stores an entry, replacing any existing one. The key keeps its access history.
+    /// Stores an entry, replacing any existing one. The key keeps its access bits.
     pub fn put_entry(&mut self, key: &Key<'_>, mut entry: Entry) {
         let db = self.db;
         let Some((bits, old_kind)) = self.peek(key).map(|old| (old.access(), old.kind())) else {
             return self.insert_entry(key, entry);
         };
-        entry.set_access(self.access_clock().after_access(bits));
+        entry.set_access(self.access_clock().after_access(bits) | bits & BLESSED);
         let part = self.db_for_key_mut(db, key);
         let old = part.remove(key);
         let expires = part.insert(key, entry);

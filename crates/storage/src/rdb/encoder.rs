@@ -7,7 +7,9 @@ use tsubame_types::lzf;
 use tsubame_types::set::Set;
 use tsubame_types::zset::Zset;
 
-use super::code::{Format, NODE_PACKED, NODE_PLAIN, RdbType, SLOT_IMPORT_AUX_FIELD, op};
+use super::code::{
+    BLESSED_AUX_FIELD, Format, NODE_PACKED, NODE_PLAIN, RdbType, SLOT_IMPORT_AUX_FIELD, op,
+};
 use super::module::extension_type;
 use crate::keyspace::{Entry, Obj, Usage, ValueRef};
 
@@ -102,12 +104,17 @@ impl Encoder {
 
     /// Writes the opcodes that precede a key's type: its expiry time and LRU or LFU data.
     pub(super) fn key_metadata(&self, out: &mut Vec<u8>, entry: &Entry, usage: Option<Usage>) {
+        if usage == Some(Usage::Blessed) {
+            out.push(op::AUX);
+            self.string(out, BLESSED_AUX_FIELD);
+            self.string(out, b"");
+        }
         if let Some(at) = entry.expires_at_ms() {
             out.push(op::EXPIRETIME_MS);
             out.extend_from_slice(&at.to_le_bytes());
         }
         match usage {
-            None => {}
+            None | Some(Usage::Blessed) => {}
             Some(Usage::Idle(seconds)) => {
                 out.push(op::IDLE);
                 write_length(out, seconds);

@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use tsubame_types::Limits;
 
 use super::checksum::Checksum;
-use super::code::{Dialect, RdbType, SLOT_IMPORT_AUX_FIELD, op};
+use super::code::{BLESSED_AUX_FIELD, Dialect, RdbType, SLOT_IMPORT_AUX_FIELD, op};
 use super::compressed::{self, Source};
 use super::decode::{self, Decoded};
 use super::error::RdbError;
@@ -103,6 +103,11 @@ impl Record {
 
     fn module_id(&self) -> Option<u64> {
         Reader::new(self.is_module().then(|| self.value().ok())??).length().ok()
+    }
+
+    /// Returns `true` if the key is protected from eviction. Decoding does not set that flag.
+    pub fn is_blessed(&self) -> bool {
+        self.usage == Some(Usage::Blessed)
     }
 
     pub fn is_module(&self) -> bool {
@@ -339,12 +344,17 @@ impl<R: Read> Parser<R> {
     pub fn next(&mut self) -> Result<Item, RdbError> {
         let header = self.version()?;
         self.skip_split()?;
+        let mut is_blessed = false;
         loop {
             let position = self.position;
             let Some(bytes) = self.next_bytes()? else { return Ok(Item::End) };
             let item = parse_item(bytes, header, &mut self.templates, self.checksum.as_ref());
             match item.inspect_err(|_| self.position = position)? {
                 Some(Item::End) => return self.source.finish().map(|()| Item::End),
+                Some(Item::Aux { name, .. }) if name == BLESSED_AUX_FIELD => is_blessed = true,
+                Some(Item::Key(record)) if is_blessed => {
+                    return Ok(Item::Key(Record { usage: Some(Usage::Blessed), ..record }));
+                }
                 Some(item) => return Ok(item),
                 None => {}
             }

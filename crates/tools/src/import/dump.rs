@@ -32,6 +32,8 @@ pub(super) struct Dump {
     pub(super) type_name: &'static str,
     /// In Unix milliseconds.
     pub(super) expires_at_ms: Option<u64>,
+    /// `BLESS` protects the key from eviction.
+    pub(super) is_blessed: bool,
     /// An estimate for Tsubame.
     pub(super) memory_bytes: u64,
     /// The least space of the uncompressed value in any target, in memory or on a device.
@@ -73,7 +75,14 @@ impl Dump {
         let is_opaque = payload.is_string() || payload.is_module();
         let form = if is_opaque { Form::Opaque(payload) } else { Form::Large(payload) };
         let memory_bytes = len.max(source_bytes);
-        Some(Self { form, type_name, expires_at_ms: None, memory_bytes, bytes_min: len })
+        Some(Self {
+            form,
+            type_name,
+            expires_at_ms: None,
+            is_blessed: false,
+            memory_bytes,
+            bytes_min: len,
+        })
     }
 
     /// `payload` is the serialized `entry`, and `len` is its length without compression.
@@ -89,6 +98,7 @@ impl Dump {
             form: if is_opaque { Form::Opaque(payload) } else { Form::Small(payload) },
             type_name: entry.kind().descriptor().name,
             expires_at_ms: None,
+            is_blessed: false,
             memory_bytes: (TABLE_BYTES + entry.size() + heap_bytes(MEMORY_SAMPLES)) as u64,
             bytes_min: bytes_min as u64,
         }

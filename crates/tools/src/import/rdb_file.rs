@@ -209,9 +209,10 @@ impl<'a> Reader<'a> {
                     if !self.slots.contains(Slot::of(&name).get()) {
                         continue;
                     }
+                    let is_blessed = record.is_blessed();
                     let value = self.read_value(&name, record, position).await;
                     if let Some(dump) = value.map_err(|error| in_key(&*error, &name))? {
-                        return Ok(Some((name, Dump { expires_at_ms, ..dump })));
+                        return Ok(Some((name, Dump { expires_at_ms, is_blessed, ..dump })));
                     }
                 }
                 Item::Function(code) => {
@@ -353,7 +354,14 @@ impl<'a> Reader<'a> {
         let (file, references) = (self.file.clone(), writer.take_references());
         let value = StoredValue { file, position, is_module, references, compression };
         let form = Form::Stored(value.into());
-        Ok(Some(Dump { form, type_name, expires_at_ms: None, memory_bytes, bytes_min }))
+        Ok(Some(Dump {
+            form,
+            type_name,
+            expires_at_ms: None,
+            is_blessed: false,
+            memory_bytes,
+            bytes_min,
+        }))
     }
 }
 

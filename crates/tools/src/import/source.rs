@@ -46,6 +46,8 @@ pub(super) struct SourceSide {
     pub(super) deployment: Deployment,
     pub(super) can_dump: bool,
     can_measure: bool,
+    /// The source has `BLESS`.
+    has_flags: bool,
     /// `PEXPIRETIME` is available. Otherwise, expiry times come from `PTTL` and the tool's clock.
     pub(super) has_expiry_times: bool,
     field_ttls: FieldTtls,
@@ -121,6 +123,9 @@ impl SourceSide {
             is_at_least("redis_version", [7, 4]) || is_at_least("valkey_version", [9, 0]);
         Ok(Self {
             can_dump: refusal("DUMP", &[]).await?.is_none(),
+            has_flags: (is_at_least("redis_version", [8, 11])
+                || !info.text("tsubame_version").is_empty())
+                && client.cmd("BLESS GET").arg(&key).await.is_err_and(|error| is_missing(&error)),
             can_measure: refusal("MEMORY USAGE", &[]).await?.is_none(),
             has_expiry_times: refusal("PEXPIRETIME", &[]).await?.is_none(),
             field_ttls: match refusal("HPEXPIRETIME", &["FIELDS", "1", "field"]).await? {
@@ -273,6 +278,9 @@ impl Source<'_> {
             let exports = others.into_iter().map(|(name, size)| self.export(name, *size, &room));
             keys.extend(try_join_all(exports).await?);
         }
+        if self.side.has_flags {
+            self.read_flags(&mut keys).await?;
+        }
         let is_series = |key: &&mut SourceKey| match &key.state {
             State::Present(dump) => dump.type_name == tsubame_timeseries::TYPE.name,
             _ => false,
@@ -336,6 +344,7 @@ impl Source<'_> {
                 let dump = Dump {
                     type_name: export.type_name,
                     expires_at_ms: None,
+                    is_blessed: false,
                     memory_bytes: if size > 0 { size } else { export.data_bytes },
                     bytes_min: export.data_bytes.min(size),
                     form: Form::Commands(Box::new(export)),
@@ -355,6 +364,22 @@ impl Source<'_> {
         let start_ms = if self.side.has_expiry_times { 0 } else { unix_ms() };
         let expires_at_ms = u64::try_from(reply).ok().map(|ms| start_ms + ms);
         if reply == -2 { State::Absent } else { State::Present(Dump { expires_at_ms, ..dump }) }
+    }
+
+    async fn read_flags(&self, keys: &mut [SourceKey]) -> Result<(), TransferError> {
+        let (mut batch, mut dumps) = (self.client().batch(), Vec::new());
+        for SourceKey { name, state, .. } in keys {
+            if let State::Present(dump) = state {
+                _ = batch.push(self.client().cmd("BLESS GET").arg(&name[..]));
+                dumps.push(dump);
+            }
+        }
+        for (dump, reply) in dumps.into_iter().zip(batch.run().await.into_results()) {
+            if !reply.as_ref().is_err_and(is_missing) {
+                dump.is_blessed = matches!(reply?, Value::Array(flags) if !flags.is_empty());
+            }
+        }
+        Ok(())
     }
 
     async fn read_rules(&self, key: &mut SourceKey) -> Result<(), TransferError> {
@@ -409,4 +434,9 @@ pub(super) async fn memory_usage(client: &Client, keys: impl Iterator<Item = &Ke
 
 fn read_error(error: &dyn std::error::Error) -> Error {
     Error::Other(format!("cannot read the source: {error}"))
+}
+
+/// Returns `true` for the reply of `BLESS` for a key that does not exist.
+pub(super) fn is_missing(error: &tsubame_client::Error) -> bool {
+    matches!(error, tsubame_client::Error::Server(reply) if reply.text().ends_with("no such key"))
 }

@@ -15,7 +15,7 @@ use super::Key;
 use super::dump::{Dump, Form, LIMITS, is_same_value};
 use super::export::{self, EXPIRY_MARGIN_MS, ExportError, FieldTtls};
 use super::payloads::{Payload, PayloadClient};
-use super::source::{Source, SourceKey, State, memory_usage};
+use super::source::{Source, SourceKey, State, is_missing, memory_usage};
 use crate::common::commands::run_commands;
 use crate::common::{Deployment, Error, Result};
 
@@ -152,6 +152,7 @@ impl Target {
             present.extend(others.into_iter().map(|(key, _)| key));
         }
         self.write(source, &absent, &present).await?;
+        self.bless(keys).await?;
         let different = match self.find_different(&present, Purpose::AfterWrite).await {
             // The digest of a huge value can time out, which must not keep other keys in a backup.
             Err(error) if source.is_none() => {
@@ -241,6 +242,25 @@ impl Target {
             different.extend((!is_equal).then_some((name, dump)));
         }
         Ok(different)
+    }
+
+    /// Protects the keys from eviction that have this flag on the source. It is never cleared.
+    async fn bless(&self, keys: &[SourceKey]) -> Result<()> {
+        let blessed =
+            keys.iter().filter(|key| matches!(&key.state, State::Present(dump) if dump.is_blessed));
+        let bless = async |SourceKey { name, .. }: &SourceKey| {
+            let result = self.counted(async |report| {
+                report("bless|set", 1);
+                self.client.cmd("BLESS SET").arg(&name[..]).arg("NO-EVICT").idempotent().await
+            });
+            // A key that has expired is not created.
+            result
+                .await
+                .err()
+                .filter(|error| !is_missing(error))
+                .map_or(Ok(()), |error| Err(write_error(name, &error)))
+        };
+        try_join_all(blessed.map(&bless)).await.map(drop)
     }
 
     fn compares_digest(&self, dump: &Dump) -> bool {

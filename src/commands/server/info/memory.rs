@@ -55,7 +55,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     let policy = out.db.map_or(config.maxmemory_policy.get(), |db| config.eviction_policy(db));
     out.field("maxmemory_policy", policy.word());
     if config.database_limits.is_set() {
-        let scope = EvictionScope::new(config, None);
+        let scope = EvictionScope::new(&server.engine.store, None);
         out.field("evictable_databases", scope.eligible_dbs(&server.engine.store).count());
     }
     write_ratio(out, "allocator_frag", used.allocated + used.fragmented, used.allocated);

@@ -69,7 +69,7 @@ pub(super) fn server(out: &mut InfoWriter<'_>) {
         out.field(name, config.hz.get());
     }
     // The low 24 bits of the time in seconds, as stored in entries.
-    out.field("lru_clock", (out.now_ms / 1000) & 0xff_ffff);
+    out.field("lru_clock", (out.now_ms / 1000) & 0x7f_ffff);
     out.field("executable", EXECUTABLE.display());
     out.field("config_file", config.file().unwrap_or_default().display());
     out.field("io_threads_active", 0);

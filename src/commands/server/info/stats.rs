@@ -48,6 +48,7 @@ pub(super) fn stats(out: &mut InfoWriter<'_>) {
     let expire_ms = micros(total(|s| &s.expire_ticks)) / 1000;
     out.field("expire_cycle_cpu_milliseconds", expire_ms);
     out.field("evicted_keys", total(|s| &s.evicted_keys));
+    out.field("blessed_keys", out.server.engine.store.totals.blessed_keys());
     out.field("evicted_clients", total(|s| &s.evicted_clients));
     out.field("evicted_scripts", server.scripting.cache.stats().evicted_count);
     out.field("total_eviction_exceeded_time", server.memory.over_limit_timer.total_ms(out.now_ms));

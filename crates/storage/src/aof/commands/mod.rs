@@ -92,16 +92,19 @@ pub fn rdb_to_commands(
                     };
                     let range = parser.skip_value(&record)?;
                     write_module_value((snapshot, range), &record, bytes_max, &mut output)?;
+                    write_flag(&mut out, &key, record.is_blessed());
                     continue;
                 }
                 let mut writer = RecordWriter::new(&mut parser, &record, &key, references)?;
                 while !writer.is_done() {
                     output.write_all(&writer.next(&mut parser, limits, 0)?)?;
                 }
+                write_flag(&mut out, &key, record.is_blessed());
             }
             Item::Key(record) => {
                 if let Decoded::Entry(entry) = record.decode(limits, 0)? {
                     write_entry(&mut out, &entry);
+                    write_flag(&mut out, entry.key_bytes(), record.is_blessed());
                 }
             }
             _ => {}
@@ -215,6 +218,7 @@ pub fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
         }
     }
     write_expiry(out, key, entry.expires_at_ms());
+    write_flag(out, key, entry.is_blessed());
 }
 
 /// Like [`write_entry`] for a string of `len` bytes, but leaves the bytes out. Returns the position
@@ -227,6 +231,7 @@ pub fn frame_string(out: &mut Vec<u8>, entry: &Entry, len: usize) -> usize {
     let at = out.len();
     out.extend_from_slice(b"\r\n");
     write_expiry(out, entry.key_bytes(), entry.expires_at_ms());
+    write_flag(out, entry.key_bytes(), entry.is_blessed());
     at
 }
 
@@ -236,6 +241,7 @@ pub fn frame_string(out: &mut Vec<u8>, entry: &Entry, len: usize) -> usize {
 pub struct PartWriter {
     key: Box<[u8]>,
     expires_at_ms: Option<u64>,
+    is_blessed: bool,
     /// Complete commands.
     out: Vec<u8>,
     /// The command being built: its name, the arguments after the key, and their count.
@@ -259,7 +265,12 @@ impl PartWriter {
             Some(Obj::Extension(value)) => Some(ExtensionWriter::new(&**value, bytes_max)),
             _ => None,
         };
-        Self { expires_at_ms: entry.expires_at_ms(), extension, ..Self::for_key(entry.key_bytes()) }
+        Self {
+            expires_at_ms: entry.expires_at_ms(),
+            is_blessed: entry.is_blessed(),
+            extension,
+            ..Self::for_key(entry.key_bytes())
+        }
     }
 
     /// Creates a writer for some nodes of a value.
@@ -267,6 +278,7 @@ impl PartWriter {
         Self {
             key: key.into(),
             expires_at_ms: None,
+            is_blessed: false,
             out: Vec::new(),
             name: b"",
             args: Vec::new(),
@@ -357,6 +369,7 @@ impl PartWriter {
             extension.finish(&mut self.out, &self.key);
         }
         write_expiry(&mut self.out, &self.key, self.expires_at_ms);
+        write_flag(&mut self.out, &self.key, self.is_blessed);
         take(&mut self.out)
     }
 
@@ -377,6 +390,12 @@ impl PartWriter {
             write_bulk(&mut self.out, &self.key);
             self.out.append(&mut self.args);
         }
+    }
+}
+
+fn write_flag(out: &mut Vec<u8>, key: &[u8], is_blessed: bool) {
+    if is_blessed {
+        write_command(out, &[b"BLESS", b"SET", key, b"NO-EVICT"]);
     }
 }
 

@@ -169,6 +169,11 @@ impl<'a> KeyRef<'a> {
         self.entry().access()
     }
 
+    /// See [`Entry::is_blessed`].
+    pub fn is_blessed(self) -> bool {
+        self.entry().is_blessed()
+    }
+
     pub fn is_raw_encoded(self) -> bool {
         self.entry().is_raw_encoded()
     }

@@ -19,7 +19,7 @@
 //!   +-----+--------+---------+------------+------------+------+
 //! ```
 //!
-//! `access` is the 24-bit LRU clock or LFU counter. `expiry` is 8 bytes of Unix milliseconds,
+//! `access` has 24 bits for eviction (`access.rs`). `expiry` is 8 bytes of Unix milliseconds,
 //! because `PEXPIREAT` accepts 63 bits. An embedded integer takes 1, 2, 4 or 8 little-endian bytes.
 //! With the 6-byte header, a 16-byte key and a 32-byte value fit the 56-byte size class, or the
 //! 64-byte class with an expiry time.
@@ -57,6 +57,7 @@ pub use self::compact::{Expanded, Occasion, pending_list_bytes};
 pub use self::compact_hash::HashRef;
 pub use self::key_ref::{Expansions, KeyRef};
 pub(super) use self::residency::Residency;
+use super::access::BLESSED;
 use super::obj::{Obj, ObjType, Typed, WrongType};
 
 /// The two bits that select the layout. The embedded layout has three kinds of values.
@@ -436,7 +437,7 @@ impl Entry {
         }
     }
 
-    /// Returns the 24 bits of LRU clock or LFU state.
+    /// Returns the 24 bits of LRU clock or LFU state, including [`Entry::is_blessed`].
     #[inline]
     pub fn access(&self) -> u32 {
         u32::from_le_bytes([self.byte(1), self.byte(2), self.byte(3), 0])
@@ -448,13 +449,30 @@ impl Entry {
         unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.as_ptr().add(1), 3) }
     }
 
-    /// Records an access: replaces the access bits with `update`'s result, and clears `IDLE`.
+    /// Returns `true` if `BLESS` protects the key from eviction.
+    #[inline]
+    pub fn is_blessed(&self) -> bool {
+        self.access() & BLESSED != 0
+    }
+
+    /// For an entry outside the keyspace. Otherwise use `Keyspace::set_blessed`.
+    pub fn set_blessed(&mut self, is_blessed: bool) {
+        self.set_access(self.access() & !BLESSED | if is_blessed { BLESSED } else { 0 });
+    }
+
+    /// Like [`Entry::set_access`], but a blessed entry stays so.
+    #[inline]
+    pub(super) fn set_clock(&mut self, bits: u32) {
+        self.set_access(bits | self.access() & BLESSED);
+    }
+
+    /// Records an access: replaces the clock or counter with `update`'s result, and clears `IDLE`.
     #[inline]
     pub(super) fn record_access(&mut self, update: impl FnOnce(u32) -> u32) {
         let header = self.0.as_ptr().cast::<u32>();
         // SAFETY: the allocation is aligned, and starts with the flags and the access bits.
         let old = u32::from_le(unsafe { header.read() });
-        let new = update(old >> 8) << 8 | old & u32::from(!IDLE);
+        let new = update(old >> 8) << 8 | old & (BLESSED << 8 | u32::from(!IDLE));
         // Avoid dirtying the cache line if the bits are unchanged.
         if new != old {
             // SAFETY: as above, and the entry is borrowed mutably.
