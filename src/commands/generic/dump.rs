@@ -370,7 +370,9 @@ fn propagate_restore(
     // The payload may have the backlens of an older server.
     let is_portable =
         is_portable && (server.propagates_for_redis_7() || !rdb::has_disputed_backlen(value));
-    if is_portable && !needs_option {
+    let is_flag = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"no-evict");
+    let has_flag = args.from(4).iter().any(|arg| is_flag(&arg));
+    if is_portable && !needs_option && !has_flag {
         return;
     }
     let mut fields_by_time = BTreeMap::<_, Vec<_>>::new();
@@ -389,20 +391,27 @@ fn propagate_restore(
     } else {
         rdb::dump_portable(&rdb_encoder(server), value).into()
     };
-    let mut propagate = |payload: &[u8], option: Option<&[u8]>| {
+    let mut propagate = |payload: &[u8], added: &[&[u8]]| {
         cx.ks.propagate_as(|cmd| {
             let cmd =
                 cmd.args(args.first(2).iter()).number(expires_at_ms.unwrap_or(0)).arg(payload);
-            cmd.args(args.from(4).iter()).args(needs_option.then_some(&b"ABSTTL"[..])).args(option)
+            let options = args.iter().skip(4).filter(|arg| !is_flag(arg));
+            cmd.args(options)
+                .args(needs_option.then_some(&b"ABSTTL"[..]))
+                .args(added.iter().copied())
         });
     };
-    propagate(&payload, None);
+    propagate(&payload, &[]);
+    // Other servers refuse this option, and keep the key without the flag.
+    if has_flag {
+        propagate(&payload, &[b"REPLACE", b"NO-EVICT"]);
+    }
     // Valkey refuses this payload and keeps the first. A command that it does not know, such as
     // XIDMPRECORD, would make it discard the whole transaction.
     if !is_portable && needs_exact_stream(server, value) {
         let encoder = Encoder { format: Format::Redis14, ..rdb_encoder(server) };
         let exact = rdb::dump(&encoder, value).expect("this format supports every value");
-        propagate(&exact, Some(b"REPLACE"));
+        propagate(&exact, &[b"REPLACE"]);
     }
     for (at, names) in fields_by_time {
         cx.ks.propagate_as(|cmd| {

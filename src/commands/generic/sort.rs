@@ -528,6 +528,9 @@ fn sort_with_lookups(
                 })
             });
         }
+        store_result(cx, destination, list)?;
+        cx.ks.propagate_metadata(&cx.ks.key(destination));
+        return Ok(());
     }
     store_result(cx, destination, list)
 }

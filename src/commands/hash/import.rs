@@ -140,6 +140,9 @@ fn set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.ks.propagate_as_delete(&key);
     }
     cx.ks.propagate_as(|cmd| cmd.arg("HSET").arg(key.bytes).args(pairs().flatten()));
+    if old_kind.is_some() {
+        cx.ks.propagate_metadata(&key);
+    }
     let subkeys = super::subkeys_of(cx, pairs().map(|[name, _]| name));
     let changes = FieldChanges { count: fieldset.len(), ..FieldChanges::default() };
     super::notify_changes(cx, &key, ("hset", subkeys), changes);

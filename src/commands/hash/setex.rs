@@ -162,6 +162,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 .then_some(name),
         );
     }
+    let may_delete_key = !deleted.is_empty() && hash.len() <= pairs.len() / 2;
     changes.finish(hash);
     super::notify_changes(cx, &key, ("hset", subkeys.clone()), changes);
     if !deleted.is_empty() {
@@ -178,6 +179,9 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         };
         cmd.arg("FIELDS").number(pairs.len() / 2).args(pairs.iter())
     });
+    if may_delete_key {
+        cx.ks.propagate_metadata(&key);
+    }
     if let Some(at) = expires_at_ms {
         cx.ks.record_field_expiry(&key, at);
         cx.ks.notify(NotifyClass::HASH, "hexpire", &key);

@@ -3,6 +3,7 @@
 use tsubame_base::sys::system_memory_bytes;
 use tsubame_config::EvictionRule;
 use tsubame_probabilistic::GrowthLimit;
+use tsubame_storage::keyspace::EvictionScope;
 
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{CommandError, CommandResult, Cx};
@@ -47,14 +48,22 @@ impl GrowthLimit for MemoryLimit<'_> {
         if (1..needed).contains(&config.database_limits.get(self.db).quota) {
             return false;
         }
-        let can_make_room = config.allows_eviction() || self.server.engine.store.is_tiered();
+        let store = &self.server.engine.store;
+        let can_make_room =
+            config.allows_eviction() && !config.database_limits.is_set() || store.is_tiered();
+        let evictable =
+            EvictionScope::new(store, None).eligible_dbs(store).map(|db| store.totals.memory(db));
         let fits_beside_others = |max: u64| {
             max.checked_sub(extra_bytes).is_some_and(|rest| self.server.memory_above(rest) == 0)
         };
         match (config.maxmemory.get(), system_memory_bytes()) {
             (0, 0) => true,
             (0, physical) => fits_beside_others(physical),
-            (max, _) => total_bytes <= max && (can_make_room || fits_beside_others(max)),
+            (max, _) => {
+                total_bytes <= max
+                    && (can_make_room
+                        || fits_beside_others(evictable.fold(max, u64::saturating_add)))
+            }
         }
     }
 }

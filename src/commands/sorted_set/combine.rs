@@ -434,6 +434,7 @@ fn combine(
                     .iter()
                     .fold(cmd, |cmd, (member, score)| cmd.arg(format_double(*score)).arg(member))
             });
+            cx.ks.propagate_metadata(&destination);
         }
     } else {
         write_members_header(&mut cx.reply, entries.len(), options.with_scores);

@@ -181,3 +181,25 @@ fn migrations_imports_and_restores_keep_the_flag() {
         assert_eq!(blessed(&mut server.client()), keys);
     }
 }
+
+#[test]
+fn key_that_is_propagated_as_new_keeps_its_flag_and_ttl() {
+    let options = ["--appendonly", "yes"];
+    let mut server = commands::start(&options);
+    let client = &mut server.client();
+    call(client, "DEBUG SET-ACTIVE-EXPIRE 0");
+    let keys = ["a", "b", "c", "d"];
+    for key in keys {
+        run(client, &format!("HSET {key} f v"));
+        run(client, &format!("BLESS SET {key} NO-EVICT"));
+    }
+    run(client, "HPEXPIRE d 1 FIELDS 1 f");
+    wait_until("the field expires", || call(client, "HEXISTS d f") == ":0");
+    let lines = "HIMPORT PREPARE s f; HIMPORT SET a s v; ZADD z 1 d; ZUNIONSTORE b 1 z AGGREGATE COUNT; \
+        SORT z ALPHA GET *->f STORE c; EXPIREAT d 9000000000; HSETEX d KEEPTTL FIELDS 1 f v";
+    lines.split("; ").for_each(|line| _ = run(client, line));
+    server.kill();
+    server.start_again(&options);
+    assert_eq!(blessed(&mut server.client()), keys);
+    assert_eq!(call(&mut server.client(), "EXPIRETIME d"), ":9000000000");
+}

@@ -65,6 +65,19 @@ impl Keyspace<'_> {
         self.propagate_as(|args| args.arg(name).arg(key.bytes));
     }
 
+    /// Propagates the expiry time and the flag of `BLESS` that a key has kept, after the running
+    /// command has been propagated in a form that deletes it and creates it again.
+    pub fn propagate_metadata(&mut self, key: &Key<'_>) {
+        let Some(entry) = self.db_for_key(self.db, key).find(key) else { return };
+        let (expiry, is_blessed) = (entry.expires_at_ms(), entry.is_blessed());
+        if let Some(at) = expiry {
+            self.propagate_as(|args| args.arg("PEXPIREAT").arg(key.bytes).number(at));
+        }
+        if is_blessed {
+            self.propagate_as(|args| args.arg("BLESS").arg("SET").arg(key.bytes).arg("NO-EVICT"));
+        }
+    }
+
     /// Propagates a deletion that the server made itself, such as an expiry or an eviction.
     pub(super) fn propagate_deletion(&mut self, db: u16, key: &Key<'_>, lazy: bool) {
         if self.effects.log.is_enabled {

@@ -251,17 +251,18 @@ fn is_eligible(config: &Config, db: u16, entry: &Entry) -> bool {
 /// are rare, it is the first one after a random position.
 #[cold]
 fn sample_unblessed<'t>(
-    table: &'t Table<Entry>,
+    table: &'t mut Table<Entry>,
     volatile: bool,
     rng: &mut SmallRng,
 ) -> Option<Ref<'t, Entry>> {
     let is_match =
         |entry: &Entry| !entry.is_blessed() && (!volatile || entry.expires_at_ms().is_some());
-    if let Some(entry) = (0..DENSE_RATIO).find_map(|_| table.random(rng).filter(|it| is_match(it)))
-    {
-        return Some(entry);
-    }
-    let (mut cursor, mut found, mut ends) = (cursor_for_hash(rng.random()), None, 0);
+    let mut found = (0..2 * DENSE_RATIO).find_map(|draws| {
+        let is_sparse = volatile && draws >= DENSE_RATIO;
+        let entry = if is_sparse { table.random_expiring(rng) } else { table.random(rng) };
+        entry.filter(|it| is_match(it)).map(|it| it.hash())
+    });
+    let (mut cursor, mut ends) = (cursor_for_hash(rng.random()), 0);
     while found.is_none() && ends < 2 {
         cursor = table
             .scan(cursor, |entry| found = found.or_else(|| is_match(entry).then(|| entry.hash())));
@@ -317,7 +318,7 @@ impl Keyspace<'_> {
             };
             if scope.has_rules && self.shard(shard).db(db).counts.blessed(Some(table), volatile) > 0
             {
-                let table = &self.shard(shard).db(db).tables[table];
+                let table = &mut self.shard_mut(shard).db_mut(db).tables[table];
                 sample_unblessed(table, volatile, rng).inspect(|entry| offer(db, entry));
                 continue;
             }
@@ -440,14 +441,17 @@ impl Keyspace<'_> {
         let total: u64 = counts().sum();
         let mut rank = (total > 0).then(|| rng.random_range(0..total))?;
         let (number, db, volatile) = parts[find_rank(counts(), &mut rank)?];
-        if !self.store.importing.has_any() && db.counts.blessed(None, volatile) == 0 {
-            return Some((number, db.counts.table_of_rank(rank, volatile), volatile));
-        }
-        let tables = (0..db.tables.len()).map(|table| {
+        let eligible = |table| {
             let is_eligible = !self.store.is_table_importing(shard, table);
             if is_eligible { db.counts.unblessed(table, volatile) } else { 0 }
-        });
-        Some((number, find_rank(tables, &mut rank)?, volatile))
+        };
+        // A draw from all keys usually hits an eligible one, and then saves a walk through the tables.
+        let table =
+            db.counts.table_of_rank(rng.random_range(0..db.counts.total(volatile)), volatile);
+        if rng.random_range(0..db.counts.in_table(table, volatile)) < eligible(table) {
+            return Some((number, table, volatile));
+        }
+        Some((number, find_rank((0..db.tables.len()).map(eligible), &mut rank)?, volatile))
     }
 
     /// Returns the databases of a latched shard that may have eligible keys, each with whether those

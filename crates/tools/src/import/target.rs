@@ -244,13 +244,13 @@ impl Target {
         Ok(different)
     }
 
-    /// Protects the keys from eviction that have this flag on the source. It is never cleared.
+    /// Protects the keys from eviction that have this flag on the source.
     async fn bless(&self, keys: &[SourceKey]) -> Result<()> {
         let blessed =
             keys.iter().filter(|key| matches!(&key.state, State::Present(dump) if dump.is_blessed));
         let bless = async |SourceKey { name, .. }: &SourceKey| {
             let result = self.counted(async |report| {
-                report("bless|set", 1);
+                report("bless", 1);
                 self.client.cmd("BLESS SET").arg(&name[..]).arg("NO-EVICT").idempotent().await
             });
             // A key that has expired is not created.
