@@ -5,6 +5,7 @@ Each directory in `clients/` is a program that uses a client's published package
     PROGRAM single|cluster HOST PORT          prints its transcript, one JSON object per line
     PROGRAM traffic HOST PORT                 sends TRAFFIC_COMMANDS plain commands to the cluster
     PROGRAM metrics HOST PORT ADMIN_PORT      compares Tsubame's `/metrics` with redis_exporter's output
+    PROGRAM limits HOST PORT SEPARATE_PORT    runs a cache beside job queues, and on a separate server
     PROGRAM sentinel HOSTS PORT               writes to a replication group during faults; see sentinel.py
 Transcripts are deterministic (the programs sort unordered replies and mask IDs), so those of the two servers
 must match line by line. The last line is {"step": "done"}.
@@ -40,7 +41,7 @@ CANDIDATE_OPTIONS = ("--threads", "4")
 MANY_WORKERS_CLIENT, MANY_WORKERS = "redis-py", ("--threads", "32")
 DEFAULT_MODES = ["single", "cluster", "traffic"]
 WITH_SENTINEL = [*DEFAULT_MODES, "sentinel"]
-ALL_MODES = [*DEFAULT_MODES, "recorded", "metrics", "sentinel"]
+ALL_MODES = [*DEFAULT_MODES, "recorded", "metrics", "limits", "sentinel"]
 
 
 @dataclass
@@ -100,6 +101,7 @@ CLIENTS = [
     go_client("asynq", ["single", "cluster"]),
     python_client("python-applications", ["single"]),
     python_client("python-search", ["recorded"]),
+    python_client("django-redis", ["limits"]),
     node_client("redis-rank", ["single"]),
     Client("sidekiq", "sidekiq", ["ruby", "sidekiq"], [], ["ruby", "program.rb"], ["single"]),
     Client("redis_exporter", "redis_exporter", ["python3", "go"],
@@ -281,6 +283,25 @@ def metrics(client: Client, directory: Path, candidate_path: Path, results: Resu
             server.stop()
 
 
+def limits(client: Client, directory: Path, candidate_path: Path, cache: Path, results: Results) -> None:
+    """Checks that `database-limits` protects job queues from a cache. The program also needs the packages of BullMQ."""
+    if not install_all([other for other in CLIENTS if other.name == "bullmq"], cache, results):
+        return
+    started, pair = time.monotonic(), topology.Topology([])
+    options = (*CANDIDATE_OPTIONS, "--maxmemory", "48mb", "--maxmemory-policy", "allkeys-lru")
+    try:
+        for value in ("0 evict none, 1 evict all", ""):
+            pair.servers.append(topology.Server(candidate_path, *options, "--database-limits", value))
+        lines, problem = run_program(client, directory, "limits", *(server.port for server in pair.servers))
+        problems = pair.crash_reports() + [problem] * bool(problem)
+        title = ": ".join([f"{client.name} limits", *lines[:1]])
+        results.report("FAILED" if problems else "ok", title, time.monotonic() - started, "\n".join(problems))
+    except topology.TopologyError as problem:
+        results.report("FAILED", f"{client.name}: server startup", reason=str(problem))
+    finally:
+        pair.stop()
+
+
 METADATA = ["command", "cluster|slots", "cluster|shards", "cluster|nodes", "hello", "info"]
 
 
@@ -366,6 +387,10 @@ def main() -> int:
         for client, directory in ready:
             if "metrics" in client.modes:
                 metrics(client, directory, candidate_path, results)
+    if "limits" in modes:
+        for client, directory in ready:
+            if "limits" in client.modes:
+                limits(client, directory, candidate_path, options.cache, results)
     if "sentinel" in modes:
         run_sentinel(ready, candidate_path, options.cache, results)
     print(f"{results.passed} passed, {results.failed} failed, {results.skipped} skipped")
