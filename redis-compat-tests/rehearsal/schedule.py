@@ -57,7 +57,8 @@ class Rehearsal:
             shutil.rmtree(self.site.directory)
 
     def perform_all(self) -> None:
-        for name in "start_on_redis", "migrate_from_redis", "create_indexes", "limit_memory":
+        for name in ("start_on_redis", "migrate_from_redis", "create_indexes", "add_cache",
+                     "limit_memory"):
             self.perform(name)
         groups = [names for names in self.deployment.TASKS
                   if any(re.search(self.options.only, name.replace("_", " ")) for name in names)]

@@ -159,7 +159,10 @@ class Node(topology.Server):
             retry=Retry(NoBackoff(), 1), **self.site.tls_options())
 
     def start(self) -> "Node":
-        self.file.write_text("".join(f'{key} "{value}"\n' for key, value in self.settings.items()))
+        """A setting with several arguments is a list."""
+        self.file.write_text("".join(
+            f"{key} {' '.join(value)}\n" if isinstance(value, list) else f'{key} "{value}"\n'
+            for key, value in self.settings.items()))
         super().start()
         return self
 
@@ -225,10 +228,16 @@ class Node(topology.Server):
         return float(found[1])
 
     def check_evictions(self) -> None:
-        info = self.info()
-        require(not info["evicted_keys"] and not info["evicted_clients"],
-                f"{self} evicted {info['evicted_keys']} keys and {info['evicted_clients']} "
-                f"clients, and now uses {info['used_memory']} of {info['maxmemory']} bytes")
+        def is_only_cache_evicted() -> bool:
+            info = self.info("default", "databases")
+            keys, cached = (info.get(f"database_{db}", {}).get("evicted_keys", 0) for db in (0, 1))
+            require(not keys and not info["evicted_clients"],
+                    f"{self} evicted {keys} keys of database 0 and {info['evicted_clients']} "
+                    f"clients, and now uses {info['used_memory']} of {info['maxmemory']} bytes")
+            # The two counters differ during an eviction.
+            return info["evicted_keys"] == cached
+
+        self.site.wait(f"database 1 explains all evictions of {self}", is_only_cache_evicted)
 
     @contextmanager
     def full_disk(self):

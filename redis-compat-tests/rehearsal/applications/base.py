@@ -26,8 +26,8 @@ class Endpoint:
     password: str
     tls: dict
 
-    def connect(self):
-        options = self.options()
+    def connect(self, **options):
+        options |= self.options()
         if self.kind == "cluster":
             nodes = [ClusterNode(HOST, port) for port in self.ports]
             return redis.RedisCluster(startup_nodes=nodes, **options)

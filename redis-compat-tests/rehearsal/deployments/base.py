@@ -6,13 +6,14 @@ import socket
 import ssl
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import redis
 from topology import TopologyError
 
 from .. import Failure, require
-from ..applications import PORTABLE, Catalog, Endpoint, Fleet, Search
+from ..applications import PORTABLE, Catalog, Endpoint, Fleet, Previews, Search
 from ..model import keeps_growing
 from ..site import Node, Site
 
@@ -45,7 +46,8 @@ class Deployment:
         site.stack.callback(shutil.rmtree, self.backups, ignore_errors=True)
         # The settings of each new Tsubame node. `limit_memory` lowers the limit.
         self.settings = {"maxmemory": (40 if site.options.small else 100) << 20,
-                         "maxmemory-policy": "volatile-lru", "backup-url": f"file://{self.backups}"}
+                         "maxmemory-policy": "volatile-lru", "backup-url": f"file://{self.backups}",
+                         "database-limits": database_limits()}
 
     def endpoint(self) -> Endpoint:
         return self.endpoint_at("server", [self.primary().port])
@@ -125,6 +127,8 @@ class Deployment:
             require(node.probe("/primary") == is_primary, f"/primary is wrong on {node}")
             if is_primary:
                 node.wait_for(aof_last_write_status="ok", backup_status="streaming")
+                self.site.wait(f"the cache of {node} is within its quota",
+                               lambda: cache_info(node)["used_memory"] < 1.1 * Previews.QUOTA_BYTES)
             else:
                 node.wait_for(master_link_status="up", replica_promotion_blocker="none")
         for node in self.site.nodes:
@@ -164,6 +168,12 @@ class Deployment:
     @task("search", errors=("^BusyLoadingError",))
     def create_indexes(self) -> None:
         self.fleet.add([Search], self.endpoint())
+
+    @task("database-limits")
+    def add_cache(self) -> None:
+        self.fleet.add([Previews], self.endpoint())
+        for node in self.primaries():
+            self.site.wait(f"{node} evicts from the cache", lambda: cache_info(node)["evicted_keys"])
 
     @task("tuning")
     def limit_memory(self) -> None:
@@ -246,7 +256,7 @@ class Deployment:
         shutil.rmtree(site.directory / "nightly")
         self.rewrite_aof(primary)
 
-    @task("backup", errors=("^BusyLoadingError",))
+    @task("backup", "database-limits", errors=("^BusyLoadingError",))
     def undo_flushall(self) -> None:
         """Restores the continuous backup. The applications then expect all of their writes."""
         site = self.site
@@ -260,8 +270,9 @@ class Deployment:
                 site.wait(f"{node} has uploaded that time", lambda: (
                     time.time() - node.info("backup")["backup_lag_seconds"] > before + 1))
             site.tsubame("backup list", self.backups, expect="can be restored", tls=False)
-            site.tsubame("backup restore", self.backups, "--to", self.primary().address,
-                         "--at", int(before * 1000), expect="Restored")
+            with without_quota(self.primaries()):
+                site.tsubame("backup restore", self.backups, "--to", self.primary().address,
+                             "--at", int(before * 1000), expect="Restored")
 
     @task()
     def run_undisturbed(self, until: float) -> None:
@@ -299,9 +310,28 @@ class Deployment:
         return None
 
 
+def database_limits(quota: int = Previews.QUOTA_BYTES) -> str:
+    """Database 0 follows maxmemory-policy."""
+    return f"{Previews.DB} evict all maxmemory {quota} rate {Previews.RATE}"
+
+
+@contextmanager
+def without_quota(nodes: list[Node]):
+    """A restore or a slot migration fails if its target has to evict a key."""
+    for node in nodes:
+        node.configure("database-limits", database_limits(quota=0))
+    yield
+    for node in nodes:
+        node.configure("database-limits", database_limits())
+
+
 def in_parallel(action, nodes: list[Node]) -> None:
     with ThreadPoolExecutor() as pool:
         list(pool.map(action, nodes))
+
+
+def cache_info(node: Node) -> dict:
+    return node.info("databases")[f"database_{Previews.DB}"]
 
 
 def counted_memory(info: dict) -> int:

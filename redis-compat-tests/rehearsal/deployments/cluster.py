@@ -5,12 +5,15 @@ Only a killed primary loses acknowledged writes, and only those that its replica
 
 import time
 
-from ..applications import Endpoint, Jobs, Search
+from ..applications import Endpoint, Jobs, Previews, Search
 from ..model import CLUSTER_DOWN, DEMOTED, DISCONNECTED, DISK_FULL, TRY_AGAIN
 from ..site import Node
-from .base import Deployment, in_parallel, task
+from .base import Deployment, in_parallel, task, without_quota
 
 SETTINGS = {"cluster-enabled": "yes", "tls-cluster": "yes", "cluster-node-timeout": 5000}
+CACHE_SETTINGS = {
+    "cluster-databases": 2, "acl-select-database": "yes",
+    "user": f"{Previews.USER} on >{Previews.PASSWORD} db={Previews.DB} ~* +@all".split()}
 FAILOVER = (DISCONNECTED, DEMOTED, TRY_AGAIN, CLUSTER_DOWN)
 UNREACHABLE = "Cluster cannot be connected"
 
@@ -23,7 +26,7 @@ class Cluster(Deployment):
         return self.endpoint_at("cluster", [node.port for node in self.nodes])
 
     def start_redis(self) -> None:
-        self.settings |= SETTINGS
+        self.settings |= SETTINGS | CACHE_SETTINGS
         self.nodes = [self.new_redis(**SETTINGS) for _ in range(self.SHARDS)]
         self.site.redis_cli("--cluster create", *(node.address for node in self.nodes),
                             "--cluster-yes", expect="All 16384 slots covered")
@@ -98,6 +101,11 @@ class Cluster(Deployment):
     @task("moving", errors=FAILOVER)
     def migrate_to_redis(self) -> None:
         self.fleet.remove(Search)
+        self.fleet.remove(Previews)
+        # A Redis cluster has only database 0.
+        for node in self.primaries():
+            self.site.run("redis-cli", *self.site.tls, "-p", node.port, "-n", Previews.DB,
+                          "flushdb", expect="OK")
         self.replace_by([self.new_redis(**SETTINGS) for _ in range(self.SHARDS)])
 
     @task("upgrades", errors=(*FAILOVER, UNREACHABLE))
@@ -151,11 +159,12 @@ class Cluster(Deployment):
             self.require_unhealthy(f"{node} refuses writes")
         node.wait_for(aof_last_write_status="ok")
 
-    @task("cluster", errors=(TRY_AGAIN,))
+    @task("cluster", "database-limits", errors=(TRY_AGAIN,))
     def add_shard(self) -> None:
         new = [self.new_node(), self.new_node()]
-        self.site.tsubame("cluster add-node", self.nodes[0].address,
-                          *(node.address for node in new), expect="4 shard(s) and 8 node(s)")
+        with without_quota(new):
+            self.site.tsubame("cluster add-node", self.nodes[0].address,
+                              *(node.address for node in new), expect="4 shard(s) and 8 node(s)")
         self.nodes += new
 
     @task("cluster", errors=(DISCONNECTED, TRY_AGAIN, CLUSTER_DOWN))
@@ -163,5 +172,5 @@ class Cluster(Deployment):
         shard = self.nodes[-2:]
         primary = next(filter(Node.is_primary, shard))
         self.site.tsubame("cluster remove-node", self.nodes[0].address, primary.address, "--shard",
-                          expect="3 shard(s) and 6 node(s)")
+                          "--allow-eviction", expect="3 shard(s) and 6 node(s)")
         in_parallel(self.retire, shard)
