@@ -242,6 +242,13 @@ fn set_commands_match_valkey() {
 }
 
 #[test]
+fn set_member_ttls_are_the_same_in_both_identities() {
+    for identity in [&[], AS_VALKEY] {
+        replay(include_str!("transcripts/set-ttl.txt"), identity);
+    }
+}
+
+#[test]
 fn bitmap_commands_match_valkey() {
     replay(include_str!("transcripts/bitmap.txt"), AS_VALKEY);
 }

@@ -16,6 +16,7 @@ pub(crate) fn limits() -> Limits {
         set: SetLimits::default(),
         zset: zset::Limits { entries: 128, value_bytes: 64 },
         hash: HashLimits::default(),
+        bitmap_bytes: 1 << 18,
     }
 }
 

@@ -56,6 +56,7 @@ fn load(payload: &[u8]) -> Option<Entry> {
         set: SetLimits { intset_entries: 4, listpack_entries: 4, listpack_value: 8 },
         zset: zset::Limits { entries: 4, value_bytes: 8 },
         hash: HashLimits { listpack_entries: 4, listpack_value: 8 },
+        bitmap_bytes: 1 << 18,
     };
     match restore(payload, b"key", None, &limits, 0, true) {
         Ok(Decoded::Entry(entry)) => Some(entry),

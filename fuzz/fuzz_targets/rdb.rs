@@ -25,6 +25,7 @@ const LIMITS: fn() -> Limits = || Limits {
     set: SetLimits { intset_entries: 4, listpack_entries: 4, listpack_value: 8 },
     zset: zset::Limits { entries: 4, value_bytes: 8 },
     hash: HashLimits { listpack_entries: 4, listpack_value: 8 },
+    bitmap_bytes: 1 << 18,
 };
 
 fuzz_target!(init: register_extension_types(Box::new([&array::TYPE])), |input: (u8, &[u8])| {

@@ -462,7 +462,7 @@ pub fn payload_encoder(server: &Server, value: ValueRef<'_>) -> Encoder {
 
 /// Returns the complete format of the server that this one presents itself as.
 fn identity_format(server: &Server) -> Format {
-    if server.config.identity().is_redis() { Format::Redis14 } else { Format::Valkey80 }
+    if server.config.identity().is_redis() { Format::Redis17 } else { Format::Valkey80 }
 }
 
 /// Returns `true` if snapshots and DUMP payloads of unknown, newer RDB versions are accepted.

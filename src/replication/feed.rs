@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_request, parse_u64};
 use tsubame_base::sys::{monotonic_ms, unix_ms};
 use tsubame_consensus::Ack;
+use tsubame_storage::keyspace::may_have_member_ttls;
 use tsubame_storage::oplog::Reader;
 use tsubame_storage::rdb::Format;
 use tsubame_transport::stream::Stream;
@@ -57,7 +58,7 @@ pub(super) fn spawn(
         server.replication.has_seen_redis_7_replica.store(true, Ordering::Relaxed);
     }
     let sends_acks = request != SyncRequest::Sync;
-    let replica = Arc::new(Replica::new(info, ip, handshake.port, handshake.node, sends_acks));
+    let replica = Arc::new(Replica::new(info, ip, &handshake, sends_acks));
     server.replication.replicas.lock().push(replica.clone());
     server.replication.replica_count.fetch_add(1, Ordering::Relaxed);
     let registration = ReplicaRegistration { server: server.clone(), replica: replica.clone() };
@@ -271,6 +272,11 @@ impl ReplicaFeed {
         if let SyncRequest::Psync { id, is_failover: true, .. } = &request {
             self.accept_failover(id.clone()).await?;
         }
+        if self.handshake.is_foreign() {
+            // The lock orders this after a running disconnection, which clears the flag.
+            let _replicas = self.server.replication.replicas.lock();
+            self.server.replication.may_have_foreign_replica.store(true, Ordering::SeqCst);
+        }
         self.persist_cluster_replica().await?;
         let notify = Arc::new(Notify::new());
         if let Some(filter) = self.handshake.filter {
@@ -400,6 +406,9 @@ impl ReplicaFeed {
             .account_free(|| server.engine.oplog.trim(backlog_bytes.max(aof_lag_bytes(server))));
         // PSYNC gives the 1-based offset of the next byte that the replica needs.
         let position = u64::try_from(*offset).ok().and_then(|offset| offset.checked_sub(1));
+        // The backlog may contain a member TTL.
+        let position =
+            position.filter(|_| !(self.handshake.is_foreign() && may_have_member_ttls()));
         let found = position.and_then(|position| {
             let read = || server.engine.oplog.read_from(position, waker_for(notify)).ok();
             server.replication.try_partial_resync(id, position, read)

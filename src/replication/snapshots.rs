@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 use tsubame_cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, encode_open_slots};
-use tsubame_storage::keyspace::Db;
+use tsubame_storage::keyspace::{ObjType, may_have_member_ttls};
 use tsubame_storage::oplog::Reader;
 use tsubame_storage::rdb::{Encoder, Format, Unsupported};
 
@@ -177,13 +177,16 @@ impl SnapshotScheduler {
         let target = if kind.is_diskless { "replicas sockets" } else { "disk" };
         tracing::info!("Starting BGSAVE for SYNC with target: {target}");
         let permit = snapshot::acquire_permit(server);
-        let format = choose_format(server, kind.formats)?;
+        let (format, values) = match may_have_member_ttls() && has_ttls(server, ObjType::Set)? {
+            true => (kind.formats.with_member_ttls.ok_or(Unsupported::MemberTtls)?, None),
+            false => (choose_format(server, kind.formats)?, kind.formats.values),
+        };
         let transfer = Transfer::new(server.clone(), kind.is_diskless);
         self.transfers.lock().push(Arc::downgrade(&transfer));
         let (this, key, started) = (self.clone(), key.clone(), transfer.clone());
         let options = SnapshotOptions {
             encoder: Encoder {
-                format: kind.formats.values.unwrap_or(format),
+                format: values.unwrap_or(format),
                 compress: server.config.rdbcompression.get(),
             },
             header: Header::Of(format),
@@ -207,23 +210,25 @@ impl SnapshotScheduler {
 /// The same happens when a snapshot is the first to find a short backlen.
 fn choose_format(server: &Server, formats: RdbFormats) -> Result<Format, SnapshotError> {
     if let Some(format) = formats.values.filter(|_| snapshot::had_short_backlen(server)) {
-        return Ok(format);
+        return Ok(formats.default.with_short_backlens(format));
     }
-    if formats.with_field_ttls == Some(formats.default) {
+    if formats.with_field_ttls == Some(formats.default) || !has_ttls(server, ObjType::Hash)? {
         return Ok(formats.default);
     }
+    Ok(formats.with_field_ttls.ok_or(Unsupported::FieldTtls)?)
+}
+
+/// Returns `true` if a value of this type has an element with a TTL.
+fn has_ttls(server: &Server, kind: ObjType) -> Result<bool, SnapshotError> {
     let checked = under_barrier(server, move |executor| {
         let server = executor.server.clone();
         let shards = &server.engine.store.shards;
         (0..shards.count()).any(|shard| {
-            shards.data_mut(&mut executor.held, shard).dbs().values().any(Db::has_field_ttls)
+            let dbs = shards.data_mut(&mut executor.held, shard).dbs();
+            dbs.values().any(|db| db.has_element_ttls(kind))
         })
     });
-    match checked.wait(server) {
-        Some(true) => Ok(formats.with_field_ttls.ok_or(Unsupported)?),
-        Some(false) => Ok(formats.default),
-        None => Err(SnapshotError::Cancelled),
-    }
+    checked.wait(server).ok_or(SnapshotError::Cancelled)
 }
 
 /// Runs at the snapshot point under the global barrier. Hands each replica its readers and returns

@@ -64,11 +64,13 @@ pub(crate) mod commands {
     pub(crate) static BF_SCANDUMP: CommandInfo = CommandInfo { name: "BF.SCANDUMP", encoded: b"$11\r\nBF.SCANDUMP\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BGREWRITEAOF: CommandInfo = CommandInfo { name: "BGREWRITEAOF", encoded: b"$12\r\nBGREWRITEAOF\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BGSAVE: CommandInfo = CommandInfo { name: "BGSAVE", encoded: b"$6\r\nBGSAVE\r\n", words: 1, arity: -1, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BITCONVERT: CommandInfo = CommandInfo { name: "BITCONVERT", encoded: b"$10\r\nBITCONVERT\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITCOUNT: CommandInfo = CommandInfo { name: "BITCOUNT", encoded: b"$8\r\nBITCOUNT\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITFIELD: CommandInfo = CommandInfo { name: "BITFIELD", encoded: b"$8\r\nBITFIELD\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITFIELD_RO: CommandInfo = CommandInfo { name: "BITFIELD_RO", encoded: b"$11\r\nBITFIELD_RO\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITOP: CommandInfo = CommandInfo { name: "BITOP", encoded: b"$5\r\nBITOP\r\n", words: 1, arity: -4, keys: range(2, -1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITPOS: CommandInfo = CommandInfo { name: "BITPOS", encoded: b"$6\r\nBITPOS\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BITROAROP: CommandInfo = CommandInfo { name: "BITROAROP", encoded: b"$9\r\nBITROAROP\r\n", words: 1, arity: -4, keys: range(2, -1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLMOVE: CommandInfo = CommandInfo { name: "BLMOVE", encoded: b"$6\r\nBLMOVE\r\n", words: 1, arity: 6, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLMOVEM: CommandInfo = CommandInfo { name: "BLMOVEM", encoded: b"$7\r\nBLMOVEM\r\n", words: 1, arity: -6, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLMPOP: CommandInfo = CommandInfo { name: "BLMPOP", encoded: b"$6\r\nBLMPOP\r\n", words: 1, arity: -5, keys: counted(2, 1, 0), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -440,6 +442,7 @@ pub(crate) mod commands {
     pub(crate) static RPUSH: CommandInfo = CommandInfo { name: "RPUSH", encoded: b"$5\r\nRPUSH\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static RPUSHX: CommandInfo = CommandInfo { name: "RPUSHX", encoded: b"$6\r\nRPUSHX\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SADD: CommandInfo = CommandInfo { name: "SADD", encoded: b"$4\r\nSADD\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static SADDEX: CommandInfo = CommandInfo { name: "SADDEX", encoded: b"$6\r\nSADDEX\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SAVE: CommandInfo = CommandInfo { name: "SAVE", encoded: b"$4\r\nSAVE\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SCAN: CommandInfo = CommandInfo { name: "SCAN", encoded: b"$4\r\nSCAN\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::Special, response: ResponsePolicy::Special };
     pub(crate) static SCARD: CommandInfo = CommandInfo { name: "SCARD", encoded: b"$5\r\nSCARD\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -460,6 +463,9 @@ pub(crate) mod commands {
     pub(crate) static SETEX: CommandInfo = CommandInfo { name: "SETEX", encoded: b"$5\r\nSETEX\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SETNX: CommandInfo = CommandInfo { name: "SETNX", encoded: b"$5\r\nSETNX\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SETRANGE: CommandInfo = CommandInfo { name: "SETRANGE", encoded: b"$8\r\nSETRANGE\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static SEXPIRE: CommandInfo = CommandInfo { name: "SEXPIRE", encoded: b"$7\r\nSEXPIRE\r\n", words: 1, arity: -6, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static SEXPIREAT: CommandInfo = CommandInfo { name: "SEXPIREAT", encoded: b"$9\r\nSEXPIREAT\r\n", words: 1, arity: -6, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static SEXPIRETIME: CommandInfo = CommandInfo { name: "SEXPIRETIME", encoded: b"$11\r\nSEXPIRETIME\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SHUTDOWN: CommandInfo = CommandInfo { name: "SHUTDOWN", encoded: b"$8\r\nSHUTDOWN\r\n", words: 1, arity: -1, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SINTER: CommandInfo = CommandInfo { name: "SINTER", encoded: b"$6\r\nSINTER\r\n", words: 1, arity: -2, keys: range(1, -1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SINTERCARD: CommandInfo = CommandInfo { name: "SINTERCARD", encoded: b"$10\r\nSINTERCARD\r\n", words: 1, arity: -3, keys: counted(1, 1, 0), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -476,13 +482,19 @@ pub(crate) mod commands {
     pub(crate) static SMOVE: CommandInfo = CommandInfo { name: "SMOVE", encoded: b"$5\r\nSMOVE\r\n", words: 1, arity: 4, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SORT: CommandInfo = CommandInfo { name: "SORT", encoded: b"$4\r\nSORT\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SORT_RO: CommandInfo = CommandInfo { name: "SORT_RO", encoded: b"$7\r\nSORT_RO\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static SPERSIST: CommandInfo = CommandInfo { name: "SPERSIST", encoded: b"$8\r\nSPERSIST\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static SPEXPIRE: CommandInfo = CommandInfo { name: "SPEXPIRE", encoded: b"$8\r\nSPEXPIRE\r\n", words: 1, arity: -6, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static SPEXPIREAT: CommandInfo = CommandInfo { name: "SPEXPIREAT", encoded: b"$10\r\nSPEXPIREAT\r\n", words: 1, arity: -6, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static SPEXPIRETIME: CommandInfo = CommandInfo { name: "SPEXPIRETIME", encoded: b"$12\r\nSPEXPIRETIME\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SPOP: CommandInfo = CommandInfo { name: "SPOP", encoded: b"$4\r\nSPOP\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static SPTTL: CommandInfo = CommandInfo { name: "SPTTL", encoded: b"$5\r\nSPTTL\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SPUBLISH: CommandInfo = CommandInfo { name: "SPUBLISH", encoded: b"$8\r\nSPUBLISH\r\n", words: 1, arity: 3, keys: range(1, 1, 1), flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SRANDMEMBER: CommandInfo = CommandInfo { name: "SRANDMEMBER", encoded: b"$11\r\nSRANDMEMBER\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SREM: CommandInfo = CommandInfo { name: "SREM", encoded: b"$4\r\nSREM\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SSCAN: CommandInfo = CommandInfo { name: "SSCAN", encoded: b"$5\r\nSSCAN\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SSUBSCRIBE: CommandInfo = CommandInfo { name: "SSUBSCRIBE", encoded: b"$10\r\nSSUBSCRIBE\r\n", words: 1, arity: -2, keys: range(1, -1, 1), flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static STRLEN: CommandInfo = CommandInfo { name: "STRLEN", encoded: b"$6\r\nSTRLEN\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static STTL: CommandInfo = CommandInfo { name: "STTL", encoded: b"$4\r\nSTTL\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SUBSCRIBE: CommandInfo = CommandInfo { name: "SUBSCRIBE", encoded: b"$9\r\nSUBSCRIBE\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SUBSTR: CommandInfo = CommandInfo { name: "SUBSTR", encoded: b"$6\r\nSUBSTR\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static SUNION: CommandInfo = CommandInfo { name: "SUNION", encoded: b"$6\r\nSUNION\r\n", words: 1, arity: -2, keys: range(1, -1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -669,11 +681,13 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::BF_SCANDUMP,
     &commands::BGREWRITEAOF,
     &commands::BGSAVE,
+    &commands::BITCONVERT,
     &commands::BITCOUNT,
     &commands::BITFIELD,
     &commands::BITFIELD_RO,
     &commands::BITOP,
     &commands::BITPOS,
+    &commands::BITROAROP,
     &commands::BLMOVE,
     &commands::BLMOVEM,
     &commands::BLMPOP,
@@ -1045,6 +1059,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::RPUSH,
     &commands::RPUSHX,
     &commands::SADD,
+    &commands::SADDEX,
     &commands::SAVE,
     &commands::SCAN,
     &commands::SCARD,
@@ -1065,6 +1080,9 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::SETEX,
     &commands::SETNX,
     &commands::SETRANGE,
+    &commands::SEXPIRE,
+    &commands::SEXPIREAT,
+    &commands::SEXPIRETIME,
     &commands::SHUTDOWN,
     &commands::SINTER,
     &commands::SINTERCARD,
@@ -1081,13 +1099,19 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::SMOVE,
     &commands::SORT,
     &commands::SORT_RO,
+    &commands::SPERSIST,
+    &commands::SPEXPIRE,
+    &commands::SPEXPIREAT,
+    &commands::SPEXPIRETIME,
     &commands::SPOP,
+    &commands::SPTTL,
     &commands::SPUBLISH,
     &commands::SRANDMEMBER,
     &commands::SREM,
     &commands::SSCAN,
     &commands::SSUBSCRIBE,
     &commands::STRLEN,
+    &commands::STTL,
     &commands::SUBSCRIBE,
     &commands::SUBSTR,
     &commands::SUNION,

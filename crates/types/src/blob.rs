@@ -1,13 +1,16 @@
 //! The elements of large sets and hashes, each stored in one allocation behind a thin pointer.
 //!
 //! ```text
-//! Member   | length: varint | bytes |
+//! Member   | length: varint | bytes | expiry: 8 B |
 //! Field    | 2 × name length + flag: varint | value length: varint | expiry: 8 B | name | value |
 //! ```
 //!
 //! The expiry time (Unix milliseconds, little-endian) is present only if the flag is set. Varints
 //! store seven bits per byte, least significant first. The allocation size is not stored, because
 //! it can be computed from the header.
+//!
+//! The flag of a member is a redundant zero byte at the end of its varint. A member without an
+//! expiry time therefore needs no space for the flag, and a lookup does not test it.
 
 #![expect(unsafe_code, reason = "owns allocations that store their own length")]
 
@@ -84,7 +87,7 @@ unsafe fn defragment(start: &mut NonNull<u8>, len: usize, defrag: &mut Defrag) {
     *start = unsafe { defrag.relocate(*start, layout) }.unwrap_or(*start);
 }
 
-/// A member of a set.
+/// A member of a set with its optional expiry time.
 pub struct Member(NonNull<u8>);
 
 // SAFETY: the value owns its bytes, like a `Box<[u8]>`.
@@ -100,6 +103,18 @@ impl Member {
         Self(leak(blob))
     }
 
+    pub fn with_expiry(bytes: &[u8], expires_at_ms: Option<u64>) -> Self {
+        let Some(at) = expires_at_ms else { return Self::new(bytes) };
+        let header_len = varint_len(bytes.len());
+        let mut blob = Vec::with_capacity(header_len + 1 + bytes.len() + EXPIRY_BYTES);
+        push_varint(&mut blob, bytes.len());
+        blob[header_len - 1] |= 0x80;
+        blob.push(0);
+        blob.extend_from_slice(bytes);
+        blob.extend_from_slice(&at.to_le_bytes());
+        Self(leak(blob))
+    }
+
     #[inline]
     pub fn bytes(&self) -> &[u8] {
         // SAFETY: a member starts with a varint.
@@ -108,10 +123,26 @@ impl Member {
         unsafe { slice::from_raw_parts(self.0.as_ptr().add(offset), len) }
     }
 
+    /// Returns the offset after the bytes, and whether an expiry time follows there.
+    #[inline]
+    fn end(&self) -> (usize, bool) {
+        // SAFETY: a member starts with a varint.
+        let (len, offset) = unsafe { read_varint(self.0, 0) };
+        (offset + len, offset > 1 && offset > varint_len(len))
+    }
+
+    #[inline]
+    pub fn expires_at_ms(&self) -> Option<u64> {
+        let (end, has_expiry) = self.end();
+        // SAFETY: the flag says that eight bytes follow at `end`. A byte array needs no alignment.
+        has_expiry.then(|| u64::from_le_bytes(unsafe { *self.0.as_ptr().add(end).cast() }))
+    }
+
     /// Returns the size of the allocation in bytes.
+    #[inline]
     pub fn heap_bytes(&self) -> usize {
-        let len = self.bytes().len();
-        varint_len(len) + len
+        let (end, has_expiry) = self.end();
+        end + if has_expiry { EXPIRY_BYTES } else { 0 }
     }
 
     /// Moves the allocation if that reduces fragmentation.
@@ -124,13 +155,13 @@ impl Member {
 
 impl Clone for Member {
     fn clone(&self) -> Self {
-        Self::new(self.bytes())
+        Self::with_expiry(self.bytes(), self.expires_at_ms())
     }
 }
 
 impl fmt::Debug for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Member({})", self.bytes().escape_ascii())
+        write!(f, "Member({}, {:?})", self.bytes().escape_ascii(), self.expires_at_ms())
     }
 }
 
@@ -154,6 +185,11 @@ unsafe impl Pointer for Member {
     #[inline]
     fn key(&self) -> &[u8] {
         self.bytes()
+    }
+
+    #[inline]
+    fn expires_at_ms(&self) -> Option<u64> {
+        self.expires_at_ms()
     }
 }
 
@@ -370,6 +406,9 @@ mod tests {
             let mut field = Field::new(&name, b"first", None);
             for (value, expires_at_ms) in &values {
                 field.set(value, *expires_at_ms);
+                let member = Member::with_expiry(value, *expires_at_ms).clone();
+                prop_assert_eq!(member.bytes(), &value[..]);
+                prop_assert_eq!(member.expires_at_ms(), *expires_at_ms);
                 prop_assert_eq!(field.name(), &name[..]);
                 prop_assert_eq!(field.value(), &value[..]);
                 prop_assert_eq!(field.expires_at_ms(), *expires_at_ms);

@@ -203,7 +203,7 @@ impl FieldTable {
     }
 }
 
-fn is_live(expiry: Option<u64>, now_ms: u64) -> bool {
+pub(crate) fn is_live(expiry: Option<u64>, now_ms: u64) -> bool {
     expiry.is_none_or(|at| at > now_ms)
 }
 

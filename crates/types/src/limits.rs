@@ -12,4 +12,6 @@ pub struct Limits {
     pub set: SetLimits,
     pub zset: zset::Limits,
     pub hash: HashLimits,
+    /// The length of the longest string to which a compressed bitmap is expanded.
+    pub bitmap_bytes: usize,
 }

@@ -5,9 +5,14 @@
 //! next encoding when it outgrows one, and does not convert back when it shrinks. This module does
 //! not depend on keys, clients or RESP.
 //!
+//! Only the members of a table can have expiry times. The methods of [`Set`] treat an expired
+//! member like any other until it is removed. A [`LiveSet`] hides such members.
+//!
 //! # Invariants
 //! - Members are unique. An intset only represents strings that are canonical integers.
 //! - Limits are checked on insertion. Lowering a limit does not convert an existing set.
+
+mod expiry;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,6 +22,7 @@ use rand::{Rng, RngCore};
 use tsubame_base::sys::allocation_bytes;
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 
+pub use self::expiry::{EXPIRY_MS_MAX, LiveSet};
 use super::blob::{Member, estimate_allocations};
 use super::intset::Intset;
 use super::listpack::{self, Listpack, Value, canonical_int};
@@ -52,9 +58,48 @@ pub enum Set {
 #[derive(Debug, Clone, Default)]
 pub struct MemberTable {
     table: Table<Member>,
-    /// The sum of the lengths of the members, each with one byte for its header.
-    member_bytes: usize,
+    totals: Totals,
     undo_log: UndoLog<UndoRecord, TableSnapshot>,
+}
+
+const _: () = assert!(size_of::<MemberTable>() <= 48);
+
+/// Two counters in one word, which keeps a table in its allocation size class.
+///
+/// The high 40 bits are the sum of the sizes of the members, and serve only for estimates. The low
+/// 24 bits count the members with an expiry time. That count stays at its maximum once it reaches
+/// it, so zero always means none.
+#[derive(Debug, Clone, Copy, Default)]
+struct Totals(u64);
+
+impl Totals {
+    const COUNT_BITS: u32 = 24;
+    const COUNT_MAX: u64 = (1 << Self::COUNT_BITS) - 1;
+
+    fn member_bytes(self) -> usize {
+        (self.0 >> Self::COUNT_BITS) as usize
+    }
+
+    #[inline]
+    fn volatile_count(self) -> u64 {
+        self.0 & Self::COUNT_MAX
+    }
+
+    #[inline]
+    fn share_of(self, member: &Member) -> u64 {
+        let counts = member.expires_at_ms().is_some() && self.volatile_count() < Self::COUNT_MAX;
+        (member.heap_bytes() as u64) << Self::COUNT_BITS | u64::from(counts)
+    }
+
+    #[inline]
+    fn add(&mut self, member: &Member) {
+        self.0 = self.0.wrapping_add(self.share_of(member));
+    }
+
+    #[inline]
+    fn remove(&mut self, member: &Member) {
+        self.0 = self.0.wrapping_sub(self.share_of(member));
+    }
 }
 
 /// The information needed to revert one change to a large set.
@@ -70,16 +115,20 @@ impl ChangeObserver<UndoRecord> for TableSnapshot {
         if self.before_change(hash_bytes(member.bytes()))
             && matches!(record, UndoRecord::Removed(_))
         {
-            self.sink.write_part(SnapshotPart::Member(member.bytes()));
+            self.sink.write_part(snapshot_part(member));
         }
     }
 }
 
+fn snapshot_part(member: &Member) -> SnapshotPart<'_> {
+    SnapshotPart::member(member.bytes(), member.expires_at_ms())
+}
+
 impl MemberTable {
-    /// Adds a member of `len` bytes that is absent.
+    /// Adds a member that is absent.
     #[inline]
-    fn insert(&mut self, hash: u64, member: Member, len: usize) {
-        self.member_bytes += len + 1;
+    fn insert(&mut self, hash: u64, member: Member) {
+        self.totals.add(&member);
         self.table.insert_unique(hash, member);
     }
 
@@ -90,7 +139,7 @@ impl MemberTable {
         let absent = !self.table.contains(hash, member);
         if absent {
             self.undo_log.record(|| UndoRecord::Added(Member::new(member)));
-            self.insert(hash, Member::new(member), member.len());
+            self.insert(hash, Member::new(member));
         }
         absent
     }
@@ -100,7 +149,7 @@ impl MemberTable {
         let removed = self.table.remove(hash_bytes(member), member);
         let present = removed.is_some();
         if let Some(removed) = removed {
-            self.member_bytes -= member.len() + 1;
+            self.totals.remove(&removed);
             self.undo_log.record(|| UndoRecord::Removed(removed));
         }
         present
@@ -113,8 +162,7 @@ impl MemberTable {
                     self.remove(member.bytes());
                 }
                 UndoRecord::Removed(member) => {
-                    let len = member.bytes().len();
-                    self.insert(hash_bytes(member.bytes()), member, len);
+                    self.insert(hash_bytes(member.bytes()), member);
                 }
             }
         }
@@ -184,7 +232,7 @@ impl Set {
                 let sizes = members.table.iter().map(|member| member.heap_bytes());
                 allocation_bytes(size_of::<MemberTable>())
                     + members.table.allocated_bytes()
-                    + estimate_allocations(members.member_bytes, sizes, samples)
+                    + estimate_allocations(members.totals.member_bytes(), sizes, samples)
             }
         }
     }
@@ -304,7 +352,7 @@ impl Set {
     /// active. Valkey does this only for the result of `SINTERSTORE`.
     pub fn try_convert_to_intset(&mut self, limits: &SetLimits) {
         let is_fixed = matches!(self, Self::Intset(_)) || self.is_undo_log_active();
-        if is_fixed || self.len() > limits.intset_entries {
+        if is_fixed || self.is_volatile() || self.len() > limits.intset_entries {
             return;
         }
         let int = |member: Value<'_>| match member {
@@ -322,7 +370,7 @@ impl Set {
             let mut digits = itoa::Buffer::new();
             for member in self.iter() {
                 let bytes = member.bytes(&mut digits);
-                members.insert(hash_bytes(bytes), Member::new(bytes), bytes.len());
+                members.insert(hash_bytes(bytes), Member::new(bytes));
             }
             *self = Self::Table(members);
         }
@@ -522,9 +570,9 @@ impl IncrementalSnapshot for Set {
     fn snapshot_step(&mut self, count: usize) -> bool {
         let Self::Table(members) = self else { return true };
         let MemberTable { table, undo_log, .. } = &mut **members;
-        undo_log.snapshot_mut().is_none_or(|snapshot| {
-            snapshot.step(table, count.div_ceil(8), |member| SnapshotPart::Member(member.bytes()))
-        })
+        undo_log
+            .snapshot_mut()
+            .is_none_or(|snapshot| snapshot.step(table, count.div_ceil(8), snapshot_part))
     }
 
     fn end_snapshot(&mut self) {
@@ -745,7 +793,7 @@ mod tests {
         #[test]
         fn commit_keeps_and_rollback_reverts_changes(
             start in vec("[a-c]{0,3}", 2..60),
-            ops in vec((0..4, prop_oneof!["[a-c]{0,3}", "-?[0-9]{1,3}", "x{60,70}"]), 0..100),
+            ops in vec((0..5, prop_oneof!["[a-c]{0,3}", "-?[0-9]{1,3}", "x{60,70}"]), 0..100),
             seed in any::<u64>(),
         ) {
             let mut rng = StdRng::seed_from_u64(seed);
@@ -765,6 +813,10 @@ mod tests {
                             let popped = set.pop(&mut rng);
                             prop_assert!(popped.is_none_or(|member| model.remove(&member)));
                         }
+                        4 => {
+                            set.put(member, Some(9), &limits);
+                            model.insert(member.to_vec());
+                        }
                         _ => {
                             set.convert_for_size_hint(member, 1, &limits);
                             prop_assert_eq!(set.add(member, &limits), model.insert(member.to_vec()));
@@ -775,6 +827,7 @@ mod tests {
                 prop_assert_eq!(members(&set), model);
                 if should_roll_back {
                     set.rollback();
+                    prop_assert!(!set.is_volatile());
                     prop_assert_eq!((members(&set), set.len()), (old.clone(), old.len()));
                 } else {
                     set.commit();

@@ -28,6 +28,8 @@ const LARGE_BYTES: usize = 64 * 1024;
 #[derive(Debug, Clone, Copy)]
 pub enum SnapshotPart<'a> {
     Member(&'a [u8]),
+    /// A member of a set and its expiry time, in Unix milliseconds.
+    ExpiringMember(&'a [u8], u64),
     ScoredMember(&'a [u8], f64),
     Field {
         name: &'a [u8],
@@ -42,6 +44,13 @@ pub enum SnapshotPart<'a> {
     Stream(StreamPart<'a>),
     /// The next item of a value of an extension type. The order of items is preserved.
     Module(ModuleItem<'a>),
+}
+
+impl<'a> SnapshotPart<'a> {
+    /// Returns the part for a member of a set.
+    pub fn member(bytes: &'a [u8], expires_at_ms: Option<u64>) -> Self {
+        expires_at_ms.map_or(Self::Member(bytes), |at| Self::ExpiringMember(bytes, at))
+    }
 }
 
 /// An item of a value in the RDB format of Redis modules.

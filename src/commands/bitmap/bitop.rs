@@ -14,7 +14,7 @@ use crate::commands::{
     Run,
 };
 
-static BITOP: CommandSpec = CommandSpec {
+pub(super) static BITOP: CommandSpec = CommandSpec {
     name: "bitop",
     summary: "Applies a bitwise operation to strings and stores the result.",
     since: "2.6.0",
@@ -59,7 +59,7 @@ const OPERATIONS: [(&str, BitOp); 8] = [
     ("ONE", BitOp::One),
 ];
 
-fn bitop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+pub(super) fn bitop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (name, operation) =
         *OPERATIONS.iter().find(|(name, _)| args.is(1, name)).ok_or(CommandError::Syntax)?;
     let source_names = args.from(3);

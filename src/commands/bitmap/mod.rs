@@ -4,13 +4,14 @@ mod bit;
 mod bitop;
 mod field;
 mod range;
+mod roaring;
 
 use tsubame_base::protocol::parse_i64;
 
 use super::{CommandError, CommandSpec, Cx};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] =
-    &[bit::COMMANDS, bitop::COMMANDS, field::COMMANDS, range::COMMANDS];
+    &[bit::COMMANDS, bitop::COMMANDS, field::COMMANDS, range::COMMANDS, roaring::COMMANDS];
 
 /// Validates a bit offset against `proto-max-bulk-len`. `None` stands for an argument that failed
 /// to parse.

@@ -334,7 +334,11 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         propagate_restore(cx, args, &entry, (is_portable, options.is_absolute));
         let old_kind = cx.ks.peek(&key).map(|old| old.kind());
         cx.ks.remove_silently(&key);
+        let has_member_ttls = matches!(entry.obj(), Some(Obj::Set(set)) if set.is_volatile());
         cx.ks.insert_entry(&key, entry);
+        if has_member_ttls {
+            cx.server.replication.disconnect_replicas_without_member_ttls();
+        }
         cx.ks.changed(&key, NotifyClass::GENERIC, "restore", 1);
         if let Some(old_kind) = old_kind {
             cx.ks.notify_overwritten(&key, old_kind);

@@ -11,7 +11,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Keyspace, NotifyClass, Obj, StrRef};
+use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass, Obj, StrRef};
 use tsubame_types::double::parse_double_as;
 use tsubame_types::hash::Hash;
 use tsubame_types::list::{End, List, NodeCopies};
@@ -386,6 +386,7 @@ fn elements_of<'a>(
     obj: &'a Obj,
     range: Range<usize>,
     is_reversed: bool,
+    cutoff_ms: u64,
     copies: &'a mut NodeCopies,
 ) -> Vec<Value<'a>> {
     if let Obj::List(list) = obj {
@@ -407,7 +408,7 @@ fn elements_of<'a>(
             elements.extend(set.iter_rev(ranks).map(|(member, _)| member));
         }
         Obj::Zset(set) => elements.extend(set.iter(range).map(|(member, _)| member)),
-        Obj::Set(set) => elements.extend(set.iter().skip(range.start).take(count)),
+        Obj::Set(set) => elements.extend(set.live(cutoff_ms).iter().skip(range.start).take(count)),
         _ => unreachable!("only lists, sets and sorted sets can be sorted"),
     }
     elements
@@ -416,7 +417,7 @@ fn elements_of<'a>(
 fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let mut options = SortOptions::parse(cx, args)?;
     let (key, limit, is_script) = (cx.ks.key(args.at(1)), node_limit(cx), cx.ks.is_script);
-    let loader = &mut cx.node_loader();
+    let (loader, cutoff_ms) = (&mut cx.node_loader(), cx.ks.expiry_cutoff_ms());
     let found = match cx.ks.read_entry(&key).map(|found| found.obj()) {
         None => None,
         Some(Some(obj @ (Obj::List(_) | Obj::Set(_) | Obj::Zset(_)))) => Some(obj),
@@ -424,7 +425,7 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let len = match found {
         Some(Obj::List(list)) => list.len(),
-        Some(Obj::Set(set)) => set.len(),
+        Some(Obj::Set(set)) => set.live(cutoff_ms).count(),
         Some(Obj::Zset(set)) => set.len(),
         _ => 0,
     };
@@ -451,12 +452,12 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         list.load_range(start, wanted.len(), loader)?;
     }
     let mut copies = NodeCopies::default();
-    let elements =
-        found.map_or_else(Vec::new, |obj| elements_of(obj, wanted, is_reversed, &mut copies));
+    let elements = found
+        .map_or_else(Vec::new, |obj| elements_of(obj, wanted, is_reversed, cutoff_ms, &mut copies));
     if reads_other_keys {
         let elements = StringBuffer::from_values(&elements);
         cx.continue_on_worker()?;
-        return sort_with_lookups(cx, &options, &elements, range);
+        return sort_with_lookups(cx, &key, &options, &elements, range);
     }
     let items = if options.is_unsorted { None } else { Some(options.sort(&elements, range)?) };
     let items = items.as_deref();
@@ -471,6 +472,7 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     for element in sorted {
         list.push(End::Tail, [element.bytes(&mut itoa::Buffer::new())], limit);
     }
+    cx.ks.expire_all_members(&key);
     store_result(cx, name, list)
 }
 
@@ -478,6 +480,7 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 /// longer borrowed.
 fn sort_with_lookups(
     cx: &mut Cx<'_>,
+    source: &Key<'_>,
     options: &SortOptions<'_>,
     elements: &StringBuffer,
     range: Range<usize>,
@@ -513,6 +516,7 @@ fn sort_with_lookups(
         let value = pattern.look_up(&mut cx.ks, element, &mut name).unwrap_or(StrRef::Bytes(b""));
         value.with(|text| list.push(End::Tail, [text], limit));
     }
+    cx.ks.expire_all_members(source);
     // A replica would still see such a field, so it receives the result instead of the command.
     let by = options.by.iter().flat_map(|by| elements.iter().map(move |element| (element, by)));
     let mut lookups = by.chain(selected().flat_map(|it| get.iter().map(move |p| (it, p))));

@@ -1,11 +1,13 @@
 //! HGETEX: reads hash fields and changes their expiry.
 
 use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
 use tsubame_types::hash::Hash;
 
 use super::FieldChanges;
-use super::fields::{self, Expiry};
 use super::read::bulk_or_null;
+use crate::commands::element_ttl::record_past_expiry;
+use crate::commands::element_ttl::syntax::{self, Expiry};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
@@ -44,9 +46,9 @@ static HGETEX: CommandSpec = CommandSpec {
 };
 
 fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (expiry, names) = fields::parse_after_key(cx, args, |cx, identity| {
+    let (expiry, names) = syntax::parse_after_key::<Hash, _>(cx, args, |cx, identity| {
         let mut expiry = Expiry::Unspecified;
-        let names = fields::parse_with_options(cx, identity, args, 1, |args, index| {
+        let names = syntax::parse_with_options::<Hash>(cx, identity, args, 1, |args, index| {
             expiry.parse_option(cx, identity, (args, index), "persist")
         })?;
         Ok((expiry, names))
@@ -63,7 +65,7 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let is_past = expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at));
     let is_logged = cx.ks.is_logged();
-    let mut subkeys = cx.ks.subkeys();
+    let mut subkeys = cx.ks.subkeys(NotifyClass::HASH);
     let mut hash = cx.ks.write_no_touch::<Hash>(&key)?;
     cx.reply.array(names.len());
     let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();
@@ -89,7 +91,7 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
         let event = match expires_at_ms {
-            Some(_) if is_past => fields::record_past_expiry(cx, changes.count),
+            Some(_) if is_past => record_past_expiry::<Hash>(cx, changes.count),
             Some(at) => {
                 cx.ks.record_field_expiry(&key, at);
                 "hexpire"

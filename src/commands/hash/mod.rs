@@ -4,7 +4,6 @@
 //! deleted.
 
 mod expire;
-mod fields;
 mod getex;
 mod import;
 mod incr;
@@ -19,7 +18,8 @@ use tsubame_storage::keyspace::{FromConfig, Key, NotifyClass, Subkeys};
 use tsubame_types::hash::{Hash, HashLimits};
 
 pub(super) use self::read::bulk_or_null;
-use super::{CommandSpec, Cx};
+use super::element_ttl::{Collection, ElementChanges, notify_changes};
+use super::{CommandError, CommandSpec, Cx};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     expire::COMMANDS,
@@ -39,54 +39,56 @@ fn limits(cx: &Cx<'_>) -> HashLimits {
     HashLimits::from_config(&cx.server.config)
 }
 
-/// A summary of a command's changes to one hash.
-#[derive(Debug, Clone, Copy, Default)]
-struct FieldChanges {
-    /// Whether the command overwrote expired fields, which requires an `hexpired` event.
-    has_expired: bool,
-    count: usize,
-    is_empty: bool,
-    /// Whether the hash had fields with an expiry before the command.
-    was_volatile: bool,
-    is_volatile: bool,
-}
+type FieldChanges = ElementChanges<Hash>;
 
-impl FieldChanges {
-    /// Records the state of the hash before the changes.
-    fn start(hash: &Hash) -> Self {
-        Self { was_volatile: hash.volatile_len() > 0, ..Self::default() }
+impl Collection for Hash {
+    const CLASS: NotifyClass = NotifyClass::HASH;
+    const KEYWORD: &str = "FIELDS";
+    const IS_IN_VALKEY: bool = true;
+    const DELETE_COMMAND: &str = "HDEL";
+    const EXPIRE_COMMAND: &str = "HPEXPIREAT";
+    const DELETE_EVENT: &str = "hdel";
+    const EXPIRE_EVENT: &str = "hexpire";
+    const EXPIRED_EVENT: &str = "hexpired";
+    const PERSIST_EVENT: &str = "hpersist";
+
+    fn error(text: &'static str) -> CommandError {
+        CommandError::err(text)
     }
 
-    /// Records the state of the hash after the changes.
-    fn finish(&mut self, hash: &Hash) {
-        self.is_empty = hash.is_empty();
-        self.is_volatile = hash.volatile_len() > 0;
+    fn record_expiry(cx: &mut Cx<'_>, key: &Key<'_>, at: u64) {
+        cx.ks.record_field_expiry(key, at);
+    }
+
+    #[inline]
+    fn is_empty(&self) -> bool {
+        Self::is_empty(self)
+    }
+
+    #[inline]
+    fn is_volatile(&self) -> bool {
+        self.volatile_len() > 0
+    }
+
+    fn expiry(&self, name: &[u8], now_ms: u64) -> Option<Option<u64>> {
+        self.get_with_expiry(name, now_ms).map(|(_, expiry)| expiry)
+    }
+
+    fn set_expiry(&mut self, name: &[u8], at: Option<u64>, now_ms: u64) -> Option<Option<u64>> {
+        Self::set_expiry(self, name, at, now_ms)
+    }
+
+    fn remove(&mut self, name: &[u8], now_ms: u64) {
+        Self::remove(self, name, now_ms);
     }
 }
 
 /// Returns the subkeys of an event that concerns all of these fields.
 #[inline]
 fn subkeys_of<'a>(cx: &Cx<'_>, names: impl IntoIterator<Item = &'a [u8]>) -> Subkeys {
-    let mut subkeys = cx.ks.subkeys();
+    let mut subkeys = cx.ks.subkeys(NotifyClass::HASH);
     if subkeys != Subkeys::default() {
         names.into_iter().for_each(|name| subkeys.push(name));
     }
     subkeys
-}
-
-/// Runs the write hook and emits the events for a change. Deletes the key if the hash is empty.
-fn notify_changes(
-    cx: &mut Cx<'_>,
-    key: &Key<'_>,
-    (event, subkeys): (&'static str, Subkeys),
-    changes: FieldChanges,
-) {
-    if changes.has_expired {
-        cx.ks.notify(NotifyClass::HASH, "hexpired", key);
-    }
-    if changes.was_volatile && !changes.is_volatile {
-        cx.ks.clear_field_expiry(key);
-    }
-    cx.ks.elements_removed(key, NotifyClass::HASH, event, changes.count, changes.is_empty);
-    cx.ks.attach_subkeys(key, event, subkeys);
 }

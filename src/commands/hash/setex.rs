@@ -6,7 +6,8 @@ use tsubame_storage::keyspace::NotifyClass;
 use tsubame_types::hash::{Hash, SetOutcome, Ttl};
 
 use super::FieldChanges;
-use super::fields::{self, Expiry};
+use crate::commands::element_ttl::record_past_expiry;
+use crate::commands::element_ttl::syntax::{self, Expiry};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -73,7 +74,7 @@ impl<'a> HsetexOptions<'a> {
     ) -> Result<(Self, Args<'a>), CommandError> {
         let mut options =
             Self { key_must_exist: None, fields_must_exist: None, expiry: Expiry::Unspecified };
-        let pairs = fields::parse_with_options(cx, identity, args, 2, |args, index| {
+        let pairs = syntax::parse_with_options::<Hash>(cx, identity, args, 2, |args, index| {
             let is = |name| args.is(index, name);
             let (condition, must_exist) = if is("nx") || is("xx") {
                 (&mut options.key_must_exist, is("xx"))
@@ -98,7 +99,7 @@ impl<'a> HsetexOptions<'a> {
 
 fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (options, pairs) =
-        fields::parse_as(cx, |cx, identity| HsetexOptions::parse(cx, identity, args))?;
+        syntax::parse_as::<Hash, _>(cx, |cx, identity| HsetexOptions::parse(cx, identity, args))?;
     let (key, limits, expiry_cutoff_ms) =
         (cx.ks.key(args.at(1)), super::limits(cx), cx.ks.expiry_cutoff_ms());
     // Look up the key before parsing the time, because WRONGTYPE takes precedence.
@@ -140,7 +141,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         changes.finish(hash);
         // Fields that did not exist before also count as expired.
-        let removal = fields::record_past_expiry(cx, pairs.len() / 2);
+        let removal = record_past_expiry::<Hash>(cx, pairs.len() / 2);
         for event in cx.identity().select(&["hset"][..], &["hset", "hexpire"]) {
             cx.ks.notify(NotifyClass::HASH, event, &key);
             cx.ks.attach_subkeys(&key, event, subkeys.clone());

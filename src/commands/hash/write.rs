@@ -1,10 +1,12 @@
 //! Commands that set and remove fields: HSET, HMSET, HSETNX, HDEL, HGETDEL.
 
 use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
 use tsubame_types::hash::{Hash, SetOutcome, Ttl};
 
+use super::FieldChanges;
 use super::read::bulk_or_null;
-use super::{FieldChanges, fields};
+use crate::commands::element_ttl::syntax;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -160,7 +162,7 @@ fn hsetnx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn hdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
-    let mut subkeys = cx.ks.subkeys();
+    let mut subkeys = cx.ks.subkeys(NotifyClass::HASH);
     let Some(hash) = cx.ks.write::<Hash>(&key)? else {
         cx.reply.int(0);
         return Ok(());
@@ -181,9 +183,9 @@ fn hdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn hgetdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let names = fields::parse_without_options(cx, args, fields::numfields_error)?;
+    let names = syntax::parse_without_options::<Hash>(cx, args, syntax::numfields_error)?;
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
-    let mut subkeys = cx.ks.subkeys();
+    let mut subkeys = cx.ks.subkeys(NotifyClass::HASH);
     let mut hash = cx.ks.write::<Hash>(&key)?;
     cx.reply.array(names.len());
     let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();

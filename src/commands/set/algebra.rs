@@ -7,7 +7,7 @@ use tsubame_base::CompactSort;
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, ObjType};
 use tsubame_types::listpack::Value;
-use tsubame_types::set::{Set, SetLimits};
+use tsubame_types::set::{LiveSet, Set, SetLimits};
 
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use crate::commands::{
@@ -81,7 +81,7 @@ fn sunion(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let operands = keys.operands(&cx.ks)?;
     offload_if_expensive(union_steps(&operands), cx.can_offload)?;
     let mut digits = itoa::Buffer::new();
-    if operands.iter().flatten().all(|set| matches!(set, Set::Intset(_))) {
+    if operands.iter().flatten().all(|set| matches!(set.stored(), Set::Intset(_))) {
         // Intsets are small, so build the union as a set to return it in sorted order.
         let result = build_union(&operands, &SetLimits::default());
         cx.reply.set(result.len());
@@ -113,10 +113,10 @@ fn sdiff(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// The source keys of a set operation. Creating this removes those that have expired.
-pub(super) struct SourceKeys<'k>(Vec<Key<'k>>);
+pub(super) struct SourceKeys<'k>(pub(super) Vec<Key<'k>>);
 
 /// The operands of a set operation. `None` is a missing key, which counts as an empty set.
-type Operands<'a> = Vec<Option<&'a Set>>;
+type Operands<'a> = Vec<Option<LiveSet<'a>>>;
 
 impl<'k> SourceKeys<'k> {
     pub(super) fn new(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> Self {
@@ -127,42 +127,44 @@ impl<'k> SourceKeys<'k> {
 
     /// Returns the sets, or WRONGTYPE if any key holds another type.
     pub(super) fn operands<'a>(&self, ks: &'a Keyspace<'_>) -> Result<Operands<'a>, CommandError> {
-        self.0
-            .iter()
-            .map(|key| Ok(ks.peek_shared(key).map(KeyRef::typed::<Set>).transpose()?))
-            .collect()
+        let operand = |key| {
+            let set = ks.peek_shared(key).map(KeyRef::typed::<Set>).transpose()?;
+            Ok(set.map(|set| set.live(ks.expiry_cutoff_ms())))
+        };
+        self.0.iter().map(operand).collect()
     }
 }
 
 /// Returns the cost of an intersection: each member of the smallest set is looked up in the others.
-pub(super) fn intersection_steps(operands: &[Option<&Set>]) -> usize {
-    operands.iter().map(|set| set.map_or(0, Set::len)).min().unwrap_or(0) * operands.len()
+pub(super) fn intersection_steps(operands: &[Option<LiveSet<'_>>]) -> usize {
+    operands.iter().map(|set| set.map_or(0, LiveSet::len_max)).min().unwrap_or(0) * operands.len()
 }
 
 /// Returns the cost of subtracting all other sets from the first.
-pub(super) fn difference_steps(operands: &[Option<&Set>]) -> usize {
-    operands.first().copied().flatten().map_or(0, Set::len) * operands.len()
+pub(super) fn difference_steps(operands: &[Option<LiveSet<'_>>]) -> usize {
+    operands.first().copied().flatten().map_or(0, LiveSet::len_max) * operands.len()
 }
 
 /// Returns the cost of building the union.
-pub(super) fn union_steps(operands: &[Option<&Set>]) -> usize {
-    operands.iter().flatten().map(|set| set.len()).sum::<usize>() * STEPS_PER_UPDATE
+pub(super) fn union_steps(operands: &[Option<LiveSet<'_>>]) -> usize {
+    operands.iter().flatten().map(|set| set.len_max()).sum::<usize>() * STEPS_PER_UPDATE
 }
 
 /// Returns the members of the smallest set, each with whether all other sets contain it.
 pub(super) fn intersection_candidates<'a>(
-    operands: &[Option<&'a Set>],
+    operands: &[Option<LiveSet<'a>>],
 ) -> impl Iterator<Item = (Value<'a>, bool)> {
-    let mut sets = operands.iter().copied().collect::<Option<Vec<&Set>>>().unwrap_or_default();
+    let mut sets =
+        operands.iter().copied().collect::<Option<Vec<LiveSet<'_>>>>().unwrap_or_default();
     // Check smaller sets first, because they are more likely to reject a member.
-    sets.compact_sort_by_key(|set| set.len());
-    let members = sets.first().copied().into_iter().flat_map(Set::iter);
+    sets.compact_sort_by_key(|set| set.len_max());
+    let members = sets.first().copied().into_iter().flat_map(LiveSet::iter);
     members.map(move |member| (member, sets[1..].iter().all(|set| set.contains_value(member))))
 }
 
 /// Calls `visit` for each member of the intersection, until it returns `false`.
 pub(super) fn visit_intersection<'a>(
-    operands: &[Option<&'a Set>],
+    operands: &[Option<LiveSet<'a>>],
     mut visit: impl FnMut(Value<'a>) -> bool,
 ) {
     intersection_candidates(operands).all(|(member, is_common)| !is_common || visit(member));
@@ -170,13 +172,13 @@ pub(super) fn visit_intersection<'a>(
 
 /// Calls `visit` for each member of the first set that is in no other, until it returns `false`.
 pub(super) fn visit_difference<'a>(
-    operands: &[Option<&'a Set>],
+    operands: &[Option<LiveSet<'a>>],
     mut visit: impl FnMut(Value<'a>) -> bool,
 ) {
     let Some((Some(first), others)) = operands.split_first() else { return };
-    let mut others: Vec<&Set> = others.iter().flatten().copied().collect();
+    let mut others: Vec<LiveSet<'_>> = others.iter().flatten().copied().collect();
     // Check larger sets first, because they are more likely to contain the member.
-    others.compact_sort_by_key(|set| Reverse(set.len()));
+    others.compact_sort_by_key(|set| Reverse(set.len_max()));
     for member in first.iter() {
         if !others.iter().any(|set| set.contains_value(member)) && !visit(member) {
             return;
@@ -186,30 +188,39 @@ pub(super) fn visit_difference<'a>(
 
 /// Calls `visit` once for each member of the union, until it returns `false`.
 pub(super) fn visit_union<'a>(
-    operands: &[Option<&'a Set>],
+    operands: &[Option<LiveSet<'a>>],
     mut visit: impl FnMut(Value<'a>) -> bool,
 ) {
     let sets = || operands.iter().copied().flatten();
     let is_single = sets().count() == 1;
-    let largest = if is_single { 0 } else { sets().map(Set::len).max().unwrap_or(0) };
+    let largest = if is_single { 0 } else { sets().map(LiveSet::len_max).max().unwrap_or(0) };
     let mut seen = HashSet::with_capacity_and_hasher(largest, ahash::RandomState::new());
-    for member in sets().flat_map(Set::iter) {
+    for member in sets().flat_map(LiveSet::iter) {
         if (is_single || seen.insert(member.canonical())) && !visit(member) {
             return;
         }
     }
 }
 
-/// Returns the union as a new set.
-pub(super) fn build_union(operands: &[Option<&Set>], limits: &SetLimits) -> Set {
+/// Returns the union as a new set. A member expires when it has expired in all operands.
+pub(super) fn build_union(operands: &[Option<LiveSet<'_>>], limits: &SetLimits) -> Set {
     let sets = || operands.iter().copied().flatten();
-    let largest = sets().map(Set::len).max().unwrap_or(0);
+    let largest = sets().map(LiveSet::len_max).max().unwrap_or(0);
     let mut result = Set::new();
-    if largest > limits.intset_entries.max(limits.listpack_entries) {
+    if sets().any(|set| set.stored().is_volatile()) {
+        let mut digits = itoa::Buffer::new();
+        for (member, expiry) in sets().flat_map(LiveSet::entries) {
+            let member = member.bytes(&mut digits);
+            let or_never = |expiry: Option<u64>| expiry.unwrap_or(u64::MAX);
+            if result.expiry(member).is_none_or(|old| or_never(old) < or_never(expiry)) {
+                result.put(member, expiry, limits);
+            }
+        }
+    } else if largest > limits.intset_entries.max(limits.listpack_entries) {
         // The result is a hash table, which deduplicates as fast as `visit_union` does.
         result.convert_for_size_hint(b"", largest, limits);
         result.reserve(largest);
-        sets().flat_map(Set::iter).for_each(|member| {
+        sets().flat_map(LiveSet::iter).for_each(|member| {
             result.add_value(member, limits);
         });
     } else {

@@ -3,7 +3,7 @@
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_types::hll;
-use tsubame_types::set::Set;
+use tsubame_types::set::LiveSet;
 
 use super::algebra::{self, SourceKeys};
 use crate::commands::cost::{count_up_to, offload_if_expensive};
@@ -131,7 +131,7 @@ fn sunioncard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let sets = || operands.iter().flatten();
     let count = match sets().collect::<Vec<_>>()[..] {
         [] => 0,
-        [only] => only.len(),
+        [only] => only.count(),
         _ if request.is_approximate => estimate_union_len(sets().copied())?,
         _ => {
             let mut count = 0;
@@ -147,7 +147,7 @@ fn sunioncard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Estimates the size of the union with a HyperLogLog, which needs at most 16 KB for any input.
-fn estimate_union_len<'a>(sets: impl Iterator<Item = &'a Set>) -> Result<usize, CommandError> {
+fn estimate_union_len<'a>(sets: impl Iterator<Item = LiveSet<'a>>) -> Result<usize, CommandError> {
     let (mut sketch, mut digits) = (hll::empty(), itoa::Buffer::new());
     hll::make_dense(&mut sketch)?;
     for member in sets.flat_map(|set| set.iter()) {

@@ -1,7 +1,7 @@
 //! Basic set commands: SADD, SREM, SMOVE, SCARD, SISMEMBER, SMISMEMBER and SMEMBERS.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{NotifyClass, ObjType};
+use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass, ObjType, WrongType};
 use tsubame_types::set::Set;
 
 use crate::commands::cost::offload_if_expensive;
@@ -124,7 +124,11 @@ static SMOVE: CommandSpec = CommandSpec {
 
 fn sadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, limits) = (cx.ks.key(args.at(1)), super::limits(cx));
-    let set = cx.ks.write_or_create::<Set>(&key)?;
+    let mut set = cx.ks.write_or_create::<Set>(&key)?;
+    if set.is_volatile() {
+        cx.ks.expire_members(&key, args.from(2).iter());
+        set = cx.ks.write_or_create_no_touch::<Set>(&key)?;
+    }
     set.convert_for_size_hint(args.at(2), args.len() - 2, &limits);
     let added = args.from(2).iter().filter(|member| set.add(member, &limits)).count();
     if added > 0 {
@@ -136,17 +140,34 @@ fn sadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn srem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let Some(set) = cx.ks.write::<Set>(&key)? else {
-        cx.reply.int(0);
-        return Ok(());
-    };
-    let removed = args.from(2).iter().filter(|member| set.remove(member)).count();
-    let is_empty = set.is_empty();
-    if removed > 0 {
-        cx.ks.elements_removed(&key, NotifyClass::SET, "srem", removed, is_empty);
-    }
+    let removed = remove_members(&mut cx.ks, &key, &args.from(2))?;
     cx.reply.len_int(removed);
     Ok(())
+}
+
+/// Removes members, reports the change, and returns their number.
+#[inline]
+fn remove_members(
+    ks: &mut Keyspace<'_>,
+    key: &Key<'_>,
+    names: &Args<'_>,
+) -> Result<usize, WrongType> {
+    let mut set = ks.write::<Set>(key)?;
+    let was_volatile = set.as_deref().is_some_and(Set::is_volatile);
+    if was_volatile {
+        ks.expire_members(key, names.iter());
+        set = ks.write_no_touch::<Set>(key)?;
+    }
+    let Some(set) = set else { return Ok(0) };
+    let removed = names.iter().filter(|member| set.remove(member)).count();
+    let is_empty = set.is_empty();
+    if was_volatile && !set.is_volatile() {
+        ks.clear_field_expiry(key);
+    }
+    if removed > 0 {
+        ks.elements_removed(key, NotifyClass::SET, "srem", removed, is_empty);
+    }
+    Ok(removed)
 }
 
 fn scard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
@@ -158,14 +179,14 @@ fn scard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn sismember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let found = cx.ks.read::<Set>(&key)?.is_some_and(|set| set.contains(args.at(2)));
+    let found = super::read(&mut cx.ks, &key)?.is_some_and(|set| set.contains(args.at(2)));
     cx.reply.int(i64::from(found));
     Ok(())
 }
 
 fn smismember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let set = cx.ks.read::<Set>(&key)?;
+    let set = super::read(&mut cx.ks, &key)?;
     cx.reply.array(args.len() - 2);
     for member in args.from(2).iter() {
         cx.reply.int(i64::from(set.is_some_and(|set| set.contains(member))));
@@ -175,12 +196,12 @@ fn smismember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn smembers(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let Some(set) = cx.ks.read::<Set>(&key)? else {
+    let Some(set) = super::read(&mut cx.ks, &key)? else {
         cx.reply.set(0);
         return Ok(());
     };
-    offload_if_expensive(set.len(), cx.can_offload)?;
-    cx.reply.set(set.len());
+    offload_if_expensive(set.len_max(), cx.can_offload)?;
+    cx.reply.set(set.count());
     let mut digits = itoa::Buffer::new();
     set.iter().for_each(|member| cx.reply.bulk(member.bytes(&mut digits)));
     Ok(())
@@ -188,28 +209,32 @@ fn smembers(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn smove(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (source, target, member) = (cx.ks.key(args.at(1)), cx.ks.key(args.at(2)), args.at(3));
-    let limits = super::limits(cx);
+    let (limits, cutoff_ms) = (super::limits(cx), cx.ks.expiry_cutoff_ms());
     // A missing source yields 0, even if the destination has the wrong type.
     cx.ks.touch(&target);
     let Some(set) = cx.ks.write::<Set>(&source)? else {
         cx.reply.int(0);
         return Ok(());
     };
-    let found = set.contains(member);
-    cx.ks.write_no_touch::<Set>(&target)?;
-    if !found || source.bytes == target.bytes {
-        cx.reply.int(i64::from(found));
+    let found = set.live(cutoff_ms).expiry(member);
+    let is_target_volatile =
+        cx.ks.write_no_touch::<Set>(&target)?.is_some_and(|it| it.is_volatile());
+    let Some(expiry) = found.filter(|_| source.bytes != target.bytes) else {
+        cx.reply.int(i64::from(found.is_some()));
         return Ok(());
+    };
+    if is_target_volatile {
+        cx.ks.expire_members(&target, args.from(3).iter());
     }
-    if let Some(set) = cx.ks.write_no_touch::<Set>(&source)? {
-        set.remove(member);
-        let is_empty = set.is_empty();
-        cx.ks.elements_removed(&source, NotifyClass::SET, "srem", 1, is_empty);
-    }
+    cx.ks.without_touch(|ks| remove_members(ks, &source, &args.from(3)))?;
     let set = cx.ks.write_or_create_no_touch::<Set>(&target)?;
     set.convert_for_size_hint(member, 1, &limits);
-    let added = set.add(member, &limits);
-    if added {
+    // A member that the destination already has keeps its own TTL, as with SADD.
+    if set.add(member, &limits) {
+        if let Some(at) = expiry {
+            set.put(member, expiry, &limits);
+            cx.ks.record_member_expiry(&target, at);
+        }
         cx.ks.changed(&target, NotifyClass::SET, "sadd", 1);
     }
     cx.reply.int(1);

@@ -1,7 +1,8 @@
 //! Commands that pick random members: SPOP and SRANDMEMBER.
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Key, NotifyClass};
+use tsubame_types::listpack::Value;
 use tsubame_types::set::Set;
 
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive, sample_steps};
@@ -58,6 +59,7 @@ fn spop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Some(_) => return Err(CommandError::NotPositive),
     };
     let (key, stats, is_logged) = (cx.ks.key(args.at(1)), cx.ks.stats, cx.ks.is_logged());
+    let cutoff_ms = cx.ks.expiry_cutoff_ms();
     let Some(set) = cx.ks.write::<Set>(&key)? else {
         match count {
             None => cx.reply.null(),
@@ -67,6 +69,28 @@ fn spop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let pop_count = count.unwrap_or(1).min(set.len());
     offload_if_expensive(pop_count * STEPS_PER_UPDATE, cx.can_offload)?;
+    if set.is_volatile() {
+        let sample = set.live(cutoff_ms).sample(pop_count, &mut rand::rng());
+        let popped: Vec<_> = sample.into_iter().map(Value::to_vec).collect();
+        match count {
+            Some(_) => cx.reply.set(popped.len()),
+            None if popped.is_empty() => cx.reply.null(),
+            None => {}
+        }
+        for member in &popped {
+            set.remove(member);
+            cx.reply.bulk(member);
+        }
+        let is_empty = set.is_empty();
+        if !set.is_volatile() {
+            cx.ks.clear_field_expiry(&key);
+        }
+        if !popped.is_empty() {
+            cx.ks.elements_removed(&key, NotifyClass::SET, "spop", popped.len(), is_empty);
+            propagate_removal(cx, &key, &popped);
+        }
+        return Ok(());
+    }
     if count.is_some() {
         cx.reply.set(pop_count);
     }
@@ -97,13 +121,17 @@ fn spop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if popped.is_empty() {
         cx.ks.propagate_as_delete(&key);
     } else {
-        // Use the same batch size as Valkey, because a log reader must buffer one whole command.
-        for batch in popped.chunks(SREM_BATCH_MAX) {
-            let members = batch.iter().map(|member| &member[..]);
-            cx.ks.propagate_as(|cmd| cmd.arg("SREM").arg(key.bytes).args(members));
-        }
+        propagate_removal(cx, &key, &popped);
     }
     Ok(())
+}
+
+fn propagate_removal(cx: &mut Cx<'_>, key: &Key<'_>, popped: &[Vec<u8>]) {
+    // Use the same batch size as Valkey, because a log reader must buffer one whole command.
+    for batch in popped.chunks(SREM_BATCH_MAX) {
+        let members = batch.iter().map(|member| &member[..]);
+        cx.ks.propagate_as(|cmd| cmd.arg("SREM").arg(key.bytes).args(members));
+    }
 }
 
 fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
@@ -114,7 +142,7 @@ fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let (start, len_max) =
         (cx.reply.len(), cx.random_reply_len_max(count.unwrap_or(0).unsigned_abs()));
-    let set = cx.ks.read::<Set>(&key)?.filter(|set| !set.is_empty());
+    let set = super::read(&mut cx.ks, &key)?;
     let (Some(set), mut digits) = (set, itoa::Buffer::new()) else {
         match count {
             None => cx.reply.null(),
@@ -122,13 +150,13 @@ fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         return Ok(());
     };
-    offload_if_expensive(sample_steps(count, set.len()), cx.can_offload)?;
+    offload_if_expensive(sample_steps(count, set.len_max()), cx.can_offload)?;
     let mut rng = rand::rng();
     match count {
-        None => {
-            let member = set.random(&mut rng).expect("the set is not empty");
-            cx.reply.bulk(member.bytes(&mut digits));
-        }
+        None => match set.random_members(&mut rng).next() {
+            Some(member) => cx.reply.bulk(member.bytes(&mut digits)),
+            None => cx.reply.null(),
+        },
         Some(count @ 0..) => {
             let members = set.sample(count as usize, &mut rng);
             cx.reply.array(members.len());
@@ -137,13 +165,20 @@ fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         // A negative count samples with repetition.
         Some(count) => {
             let len_max = len_max?;
-            cx.reply.array(count.unsigned_abs() as usize);
-            for _ in 0..count.unsigned_abs() {
-                if cx.reply.len() > len_max {
-                    return cx.reject_oversized_reply(start);
-                }
-                let member = set.random(&mut rng).expect("the set is not empty");
-                cx.reply.bulk(member.bytes(&mut digits));
+            let fits = {
+                let mut members = set.random_members(&mut rng).peekable();
+                let count = members.peek().map_or(0, |_| count.unsigned_abs() as usize);
+                cx.reply.array(count);
+                members.take(count).all(|member| {
+                    let has_room = cx.reply.len() <= len_max;
+                    if has_room {
+                        cx.reply.bulk(member.bytes(&mut digits));
+                    }
+                    has_room
+                })
+            };
+            if !fits {
+                return cx.reject_oversized_reply(start);
             }
         }
     }

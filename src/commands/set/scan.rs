@@ -1,7 +1,6 @@
 //! SSCAN.
 
 use tsubame_base::protocol::Args;
-use tsubame_types::set::Set;
 
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::scan_args::{self, AllowedOptions, ScanArgs};
@@ -33,17 +32,17 @@ static SSCAN: CommandSpec = CommandSpec {
 fn sscan(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let cursor = scan_args::parse_cursor(args.at(2))?;
     let key = cx.ks.key(args.at(1));
-    let Some(set) = cx.ks.read::<Set>(&key)? else {
+    let Some(set) = super::read(&mut cx.ks, &key)? else {
         scan_args::write_empty_reply(&mut cx.reply);
         return Ok(());
     };
     let options = ScanArgs::parse(&args.from(3), AllowedOptions::NONE)?;
-    offload_if_expensive(options.count.min(set.len()), cx.can_offload)?;
+    offload_if_expensive(options.count.min(set.len_max()), cx.can_offload)?;
     let mut members = scan_args::ScanItems::default();
     let mut digits = itoa::Buffer::new();
-    let next = set.scan(cursor, options.count, |member| {
+    let next = set.stored().scan(cursor, options.count, |member| {
         let bytes = member.bytes(&mut digits);
-        if options.matches(bytes) {
+        if options.matches(bytes) && set.shows(member) {
             members.push(bytes);
         }
     });

@@ -2,8 +2,8 @@
 
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{NotifyClass, Obj};
-use tsubame_types::listpack::Listpack;
-use tsubame_types::set::Set;
+use tsubame_types::listpack::{Listpack, Value};
+use tsubame_types::set::{LiveSet, Set, SetLimits};
 
 use super::algebra::{self, SourceKeys};
 use crate::commands::cost::offload_if_expensive;
@@ -69,16 +69,18 @@ fn sinterstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (keys, limits) = (SourceKeys::new(cx, args.from(2).iter()), super::limits(cx));
     let operands = keys.operands(&cx.ks)?;
     offload_if_expensive(algebra::intersection_steps(&operands), cx.can_offload)?;
-    let smallest = operands.iter().flatten().min_by_key(|set| set.len());
+    let smallest = operands.iter().flatten().map(|set| set.stored()).min_by_key(|set| set.len());
     let mut result = match smallest {
         Some(Set::Intset(_)) => Set::new(),
         _ => Set::Listpack(Listpack::new()),
     };
+    let volatile = volatile_sets(&operands);
     algebra::visit_intersection(&operands, |member| {
-        result.add_distinct(member, &limits);
+        add_with_earliest_expiry(&mut result, member, &volatile, &limits);
         true
     });
     result.try_convert_to_intset(&limits);
+    super::expire_sources(cx, &keys.0)?;
     store_result(cx, args.at(1), result, "sinterstore")
 }
 
@@ -87,6 +89,7 @@ fn sunionstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let operands = keys.operands(&cx.ks)?;
     offload_if_expensive(algebra::union_steps(&operands), cx.can_offload)?;
     let result = algebra::build_union(&operands, &limits);
+    super::expire_sources(cx, &keys.0)?;
     store_result(cx, args.at(1), result, "sunionstore")
 }
 
@@ -95,11 +98,32 @@ fn sdiffstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let operands = keys.operands(&cx.ks)?;
     offload_if_expensive(algebra::difference_steps(&operands), cx.can_offload)?;
     let mut result = Set::new();
+    let volatile = volatile_sets(&operands[..1]);
     algebra::visit_difference(&operands, |member| {
-        result.add_distinct(member, &limits);
+        add_with_earliest_expiry(&mut result, member, &volatile, &limits);
         true
     });
+    super::expire_sources(cx, &keys.0)?;
     store_result(cx, args.at(1), result, "sdiffstore")
+}
+
+fn volatile_sets<'a>(operands: &[Option<LiveSet<'a>>]) -> Vec<&'a Set> {
+    operands.iter().flatten().map(|set| set.stored()).filter(|set| set.is_volatile()).collect()
+}
+
+/// Adds a new member, which expires as soon as it does in one of `sources`.
+#[inline]
+fn add_with_earliest_expiry(
+    set: &mut Set,
+    member: Value<'_>,
+    sources: &[&Set],
+    limits: &SetLimits,
+) {
+    let mut digits = itoa::Buffer::new();
+    match sources.iter().filter_map(|it| it.expiry(member.bytes(&mut digits)).flatten()).min() {
+        None => set.add_distinct(member, limits),
+        expiry => set.put(member.bytes(&mut digits), expiry, limits),
+    }
 }
 
 /// Stores the result, replacing any existing value. An empty result deletes the key.

@@ -10,12 +10,13 @@ use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_storage::keyspace::{Key, Keyspace, ObjType};
 use tsubame_types::double::{format_double, parse_double_as};
 use tsubame_types::listpack::Value;
-use tsubame_types::set::Set;
+use tsubame_types::set::{LiveSet, Set};
 use tsubame_types::zset::Zset;
 
 use super::range::store_result;
 use super::{limits, write_entry, write_members_header};
 use crate::commands::cost::{STEPS_PER_UPDATE, count_up_to, offload_if_expensive};
+use crate::commands::set::expire_sources;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -215,7 +216,7 @@ enum Source<'a> {
     Zset(&'a Zset),
     /// A sorted set under AGGREGATE COUNT, where every score counts as 1.
     Counted(&'a Zset),
-    Set(&'a Set),
+    Set(LiveSet<'a>),
 }
 
 impl<'a> Source<'a> {
@@ -223,7 +224,7 @@ impl<'a> Source<'a> {
         let Some(found) = ks.peek_shared(key) else { return Ok(Self::Missing) };
         match found.typed() {
             Ok(set) => Ok(Self::Zset(set)),
-            Err(_) => Ok(Self::Set(found.typed()?)),
+            Err(_) => Ok(Self::Set(found.typed::<Set>()?.live(ks.expiry_cutoff_ms()))),
         }
     }
 
@@ -231,7 +232,7 @@ impl<'a> Source<'a> {
         match self {
             Self::Missing => 0,
             Self::Zset(set) | Self::Counted(set) => set.len(),
-            Self::Set(set) => set.len(),
+            Self::Set(set) => set.len_max(),
         }
     }
 
@@ -372,6 +373,10 @@ fn combine(
     let names = args.from(first).first(count);
     let keys: Vec<Key<'_>> = names.iter().map(|name| cx.ks.key(name)).collect();
     cx.ks.prepare_reads(&keys, &[ObjType::Zset, ObjType::Set]);
+    if output == Output::Store {
+        // This must come first, because the lengths of the inputs decide the order of additions.
+        expire_sources(cx, &keys)?;
+    }
     // As in Valkey and Redis, WRONGTYPE takes precedence over invalid options.
     let sources: Vec<Source<'_>> =
         keys.iter().map(|key| Source::lookup(&cx.ks, key)).collect::<Result<_, _>>()?;

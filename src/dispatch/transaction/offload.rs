@@ -111,6 +111,13 @@ pub(in crate::dispatch) fn execute(call: &mut Call<'_>) -> Result<(CommandResult
     executor.transaction.idle_ticks = executor.transaction.idle_ticks.saturating_sub(ticks);
 
     executor.relatch(&shards, false);
+    // A write can delete expired members, which only the scratch store has recorded.
+    if stats.expired_fields.get() > 0 {
+        executor.stats.expired_fields.add(stats.expired_fields.get());
+        command
+            .key_names(*args)
+            .for_each(|key| server.engine.store.record_expired(key.hash, now_ms));
+    }
     let mut ks = executor.keyspace(0);
     ks.writer_id = client.id;
     ks.reattach_entries(entries);

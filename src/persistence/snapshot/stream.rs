@@ -100,7 +100,7 @@ impl SnapshotWriter<'_> {
         }
         // The first field TTL may have been set after the header was chosen.
         if !written.is_valkey() && *self.shared.required_format.lock() == Some(Format::Valkey80) {
-            return Err(tsubame_storage::rdb::Unsupported.into());
+            return Err(tsubame_storage::rdb::Unsupported::FieldTtls.into());
         }
         let mut end = Vec::new();
         self.encoder.eof(&mut end);

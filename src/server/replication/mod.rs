@@ -77,12 +77,20 @@ pub(crate) struct RdbFormats {
     pub(crate) default: Format,
     /// The format if the data has hash field TTLs. `None` if the replica cannot read them.
     pub(crate) with_field_ttls: Option<Format>,
+    /// The format of the header and the values if the data has set member TTLs. `None` unless the
+    /// replica is known to read them.
+    pub(crate) with_member_ttls: Option<Format>,
     /// The complete format in which the values are written, whatever the header declares. A reader
     /// that is too old for a value then fails at its type, and does not miss a part of it.
     pub(crate) values: Option<Format>,
 }
 
 impl ReplicaHandshake {
+    /// Returns `true` for a server other than Tsubame. Tools announce no port.
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.port != 0 && !self.is_tsubame && !self.rdb_only
+    }
+
     /// Returns the newest RDB format that the replica is known to read.
     pub fn format(&self) -> Format {
         match self.version {
@@ -101,11 +109,15 @@ impl ReplicaHandshake {
     pub(crate) fn formats(&self, configured: Format) -> RdbFormats {
         let default = self.format();
         let values = Some(configured).filter(|it| it.is_complete());
+        let with_member_ttls = match configured.has_member_ttls() {
+            true if self.is_tsubame || self.rdb_only => Some(configured),
+            _ => self.is_tsubame.then_some(Format::Redis17),
+        };
         // These keep the snapshot as a file, which should be like those of this server.
         if values.is_some() && (self.is_tsubame || self.rdb_only && self.version.is_none()) {
             let with_field_ttls = if configured.is_valkey() { configured } else { Format::Redis12 };
             let (default, with_field_ttls) = (Format::Redis11, Some(with_field_ttls));
-            return RdbFormats { default, with_field_ttls, values };
+            return RdbFormats { default, with_field_ttls, with_member_ttls, values };
         }
         // Redis 8.8 has the same handshake as Redis 8.0, which refuses a later version.
         let is_redis_8_8 = default == Format::Redis12 && configured >= Format::Redis14;
@@ -119,7 +131,12 @@ impl ReplicaHandshake {
             // Redis 7.4 has the same handshake as older versions, which cannot load this data.
             _ => Some(Format::Redis12),
         };
-        RdbFormats { default, with_field_ttls, values: is_redis_8_8.then_some(Format::Redis14) }
+        RdbFormats {
+            default,
+            with_field_ttls,
+            with_member_ttls,
+            values: is_redis_8_8.then_some(Format::Redis14),
+        }
     }
 }
 
@@ -202,6 +219,8 @@ pub struct Replica {
     pub(crate) sent: AtomicU64,
     /// Whether the replica sends REPLCONF ACK. A client that used SYNC does not.
     pub(crate) sends_acks: bool,
+    /// See [`ReplicaHandshake::is_foreign`].
+    is_foreign: bool,
     /// The replica was disconnected for being too far behind, so the log is not retained for a
     /// reconnect.
     pub(crate) exceeded_buffer_limit: AtomicBool,
@@ -213,15 +232,15 @@ impl Replica {
     pub fn new(
         info: Arc<ClientInfo>,
         ip: String,
-        port: u16,
-        node: Option<NodeId>,
+        handshake: &ReplicaHandshake,
         sends_acks: bool,
     ) -> Self {
         Self {
             info,
             ip,
-            port,
-            node,
+            port: handshake.port,
+            node: handshake.node,
+            is_foreign: handshake.is_foreign(),
             state: AtomicU8::new(ReplicaState::WaitSnapshotStart as u8),
             acked: AtomicU64::new(0),
             acked_fsync: AtomicU64::new(0),
@@ -364,6 +383,8 @@ pub struct Replication {
     pub snapshots: AtomicUsize,
     /// A replica with the handshake of Redis 7 has connected since the start.
     pub(crate) has_seen_redis_7_replica: AtomicBool,
+    /// One of `replicas` may be [foreign](ReplicaHandshake::is_foreign).
+    pub(crate) may_have_foreign_replica: AtomicBool,
     /// The [`REPLAY_SETTINGS`] on which the stream of the last primary depends.
     pub(crate) stream_settings: Mutex<Vec<&'static str>>,
     pub(crate) requests: OnceLock<UnboundedSender<ServiceRequest>>,
@@ -428,6 +449,7 @@ impl Default for Replication {
             is_async_loading: AtomicBool::new(false),
             snapshots: AtomicUsize::new(0),
             has_seen_redis_7_replica: AtomicBool::new(false),
+            may_have_foreign_replica: AtomicBool::new(false),
             stream_settings: Mutex::default(),
             requests: OnceLock::new(),
             failover: Mutex::default(),
@@ -590,6 +612,20 @@ impl Replication {
         for task in replicas.iter().filter(has_repl_id).filter_map(|replica| replica.task.get()) {
             task.abort();
         }
+    }
+
+    /// Aborts the links of Redis and Valkey replicas, which would skip a member TTL and acknowledge
+    /// it. A command calls this after it has stored the TTL, which rules out their partial resync.
+    pub fn disconnect_replicas_without_member_ttls(&self) {
+        if !self.may_have_foreign_replica.load(Ordering::SeqCst) {
+            return;
+        }
+        let replicas = self.replicas.lock();
+        for replica in replicas.iter().filter(|replica| replica.is_foreign) {
+            replica.log_disconnect("it does not support set member expiration");
+            replica.task.get().inspect(|task| task.abort());
+        }
+        self.may_have_foreign_replica.store(false, Ordering::SeqCst);
     }
 
     /// Aborts the link of a killed client if it is a replica, before any further write is sent to

@@ -36,6 +36,7 @@ fn restore_at_a_time_undoes_flushall() {
     let storage = Storage::directory();
     let server = storage.start_server(&["--rename-command", "lpush", "prepend"]);
     fill(&server, "early:");
+    run(&mut server.client(), "SADDEX tags EXAT 4000000000 MEMBERS 1 a");
     wait_for_upload(&[&server]);
     fill(&server, "late:");
     let mut client = server.client();
@@ -66,6 +67,7 @@ fn restore_at_a_time_undoes_flushall() {
     assert_eq!(data(&[&server]), before);
     assert_eq!(run(&mut client, "FCALL seven 0"), ":7");
     assert!(run(&mut client, "HTTL late:hash FIELDS 1 a").contains(":99"));
+    assert_eq!(run(&mut client, "SEXPIRETIME tags MEMBERS 1 a"), "[:4000000000]");
     assert!(run(&mut client, "XPENDING late:stream group").contains("reader"));
 }
 

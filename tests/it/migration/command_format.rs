@@ -77,9 +77,12 @@ fn add_common_keys(client: &mut Client) {
     run_all(client, "{b}exhausted", &["XADD @ 18446744073709551615-18446744073709551615 f v"]);
 }
 
-/// Creates streams with the state that only Redis 8 has.
+/// Creates sets and streams with the state that only Redis 8 has.
 fn add_redis_keys(client: &mut Client) {
     for size in SIZES {
+        let key = format!("{{b}}tags:{size}");
+        add(client, &format!("SADD {key}"), "m#", size);
+        run_all(client, &key, &["SPEXPIREAT @ 9999999999999 MEMBERS 2 m1 m2"]);
         let key = format!("{{b}}redis:{size}");
         add_stream(client, &key, size);
         let lines = [
@@ -109,6 +112,10 @@ fn describe(server: &Server, ignored: &[&str]) -> BTreeMap<String, String> {
         let content = match &*run(client, &format!("TYPE {key}")) {
             "+string" => run(client, &format!("GET {key}")),
             "+list" => run(client, &format!("LRANGE {key} 0 -1")),
+            "+set" if key.contains("tags") => {
+                let ttls = run(client, &format!("SPEXPIRETIME {key} MEMBERS 3 m1 m2 m3"));
+                ttls + &run(client, &format!("SORT {key} ALPHA"))
+            }
             "+set" => run(client, &format!("SORT {key} ALPHA")),
             "+zset" => run(client, &format!("ZRANGE {key} 0 -1 WITHSCORES")),
             "+hash" => {
@@ -222,7 +229,7 @@ fn a_delivery_after_xnack_fatal_survives_a_restart() {
 
 #[test]
 #[ignore = "needs valkey-server"]
-fn a_slot_moves_to_valkey_only_without_idmp_state() {
+fn a_slot_moves_to_valkey_only_without_idmp_state_or_member_ttls() {
     let valkey = valkey();
     let (source, target) = (&Server::start(OPTIONS), &Server::start_binary(&valkey, OPTIONS));
     form_cluster(&[source, target]);
@@ -241,6 +248,11 @@ fn a_slot_moves_to_valkey_only_without_idmp_state() {
         assert_same(&before, &describe(source, &[]));
         run(client, "DEL {b}idmp");
     }
+    run(client, "SADDEX {b}tags EX 9999 MEMBERS 1 m1");
+    migrate(source, target);
+    await_state(source, "failed");
+    await_state(target, "failed");
+    assert_eq!(run(client, "DEL {b}tags"), ":1");
     let before = describe(source, &REDIS_FIELDS);
     migrate(source, target);
     await_state(source, "success");

@@ -12,7 +12,8 @@ use super::deployment::{
 use super::operator::shut_down;
 use super::plan::{Feature, Persistence, Plan};
 use super::workload::{
-    ACCOUNTS, BRIEF_KEYS, HASHES, History, LISTS, Outcome, SETS, SORTED_SETS, add_to_stream, sum,
+    ACCOUNTS, BRIEF_KEYS, FIELD_EXPIRY_MS, HASHES, History, LISTS, Outcome, SETS, SORTED_SETS,
+    add_to_stream, sum,
 };
 use super::{search, sketches, tier, time_series, vector_set};
 use crate::backup::{self, Data};
@@ -50,6 +51,9 @@ pub(super) fn after_phase(
         router.call(group, [command!["DEL"], plan.keys(group, "brief", BRIEF_KEYS)].concat());
         for hash in plan.keys(group, "hash", HASHES) {
             router.call(group, command!["HDEL", hash, 0]);
+        }
+        for set in plan.keys(group, "set", SETS).into_iter().chain([plan.key(group, "tags")]) {
+            router.call(group, command!["SPERSIST", set, "MEMBERS", 1, 0]);
         }
         read_group(plan, &mut router, group, &mut found);
     }
@@ -139,6 +143,12 @@ fn read_group(plan: &Plan, router: &mut Router, group: usize, found: &mut HashMa
     }
     for set in plan.keys(group, "set", SETS) {
         ids.extend(call(command!["SMEMBERS", set]));
+    }
+    let tags = plan.key(group, "tags");
+    for id in call(command!["SMEMBERS", tags]).into_iter().filter(|id| text(id) != "0") {
+        let expected = Reply::Int(FIELD_EXPIRY_MS as i64 + sum(std::slice::from_ref(&id)));
+        assert_eq!(call(command!["SPEXPIRETIME", tags, "MEMBERS", 1, text(&id)]), [expected]);
+        ids.push(id);
     }
     for zset in plan.keys(group, "zset", SORTED_SETS) {
         for pair in call(command!["ZRANGE", zset, 0, -1, "WITHSCORES"]).chunks(2) {

@@ -53,7 +53,7 @@ const PAGE_BYTES: usize = 8000;
 const FIXED_KEYS: i64 = 6;
 
 /// The earliest expiry time of a tracked hash field, in Unix milliseconds. No test reaches it.
-const FIELD_EXPIRY_MS: u64 = 9_000_000_000_000;
+pub(super) const FIELD_EXPIRY_MS: u64 = 9_000_000_000_000;
 
 /// Errors with which a server may refuse a command. The command must then have no effect.
 const REFUSALS: [&str; 13] = [
@@ -191,7 +191,7 @@ impl<'a> Workload<'a> {
                 self.count_fixed_keys()
             }
             15 if has(Feature::Streams) => self.consume_stream(group),
-            16 if has(Feature::Hashes) && has(Feature::Expiry) => self.set_brief_field(group),
+            16 if has(Feature::Hashes) && has(Feature::Expiry) => self.set_brief_elements(group),
             17 => self.write_pipeline(group),
             18 if has(Feature::ListMoves) => self.move_list_elements(group),
             19 if has(Feature::Streams) && has(Feature::StreamIds) => {
@@ -268,7 +268,7 @@ impl<'a> Workload<'a> {
     fn restore_dump(&mut self, group: usize) {
         let names = [
             "list:0", "set:0", "hash:0", "zset:0", "json", "array", "vectors", "stream", "series",
-            "sums",
+            "sums", "tags",
         ];
         let key = self.plan.key(group, names.choose(&mut self.rng).expect("some"));
         // With two keys, the replicas receive a transaction.
@@ -330,6 +330,10 @@ impl<'a> Workload<'a> {
             5 if has(Feature::Json) => {
                 command!["EVAL", JSON_APPEND_SCRIPT, 1, self.plan.key(group, "json"), id]
             }
+            6 if has(Feature::Hashes) => {
+                let (set, at) = (self.plan.key(group, "tags"), FIELD_EXPIRY_MS + id);
+                command!["SADDEX", set, "PXAT", at, "MEMBERS", 1, id]
+            }
             _ if self.rng.random() => command!["RPUSH", self.any_key(group, "list", LISTS), id],
             _ => command!["SADD", self.any_key(group, "set", SETS), id],
         }
@@ -355,10 +359,16 @@ impl<'a> Workload<'a> {
         }
     }
 
-    fn set_brief_field(&mut self, group: usize) {
+    fn set_brief_elements(&mut self, group: usize) {
         let (hash, ttl_ms) = (self.any_key(group, "hash", HASHES), self.rng.random_range(1..50));
         // Field 0 is not an id.
         self.send(group, &[command!["HSETEX", hash, "PX", ttl_ms, "FIELDS", 1, 0, "v"]]);
+        // Member 0 may have expired when the sets are combined.
+        let [tags, copy] = ["tags", "tags-copy"].map(|name| self.plan.key(group, name));
+        let set = self.any_key(group, "set", SETS);
+        let add = |key: &str| command!["SADDEX", key, "PX", ttl_ms, "MEMBERS", 1, 0];
+        let stores = [command!["ZUNIONSTORE", copy, 1, tags], command!["SUNIONSTORE", tags, tags]];
+        self.send(group, &[stores, [add(&tags), add(&set)]].concat());
     }
 
     /// Checks the sum of the accounts on any server, replicas included.

@@ -93,7 +93,10 @@ fn large_values_long_keys_and_field_ttls_stay_in_memory() {
     let [long_key, short_key] = [256, 255].map(|length| "k".repeat(length));
     let lines = [format!("SET large {large}"), format!("RPUSH list {large}")];
     run_all(client, &[&lines[0], &lines[1], &format!("SET {long_key} v")]);
-    run_all(client, &["HSETEX hash EX 100000 FIELDS 1 a 1"]);
+    run_all(
+        client,
+        &["HSETEX hash EX 100000 FIELDS 1 a 1", "SADD set a", "SEXPIRE set 100000 MEMBERS 1 a"],
+    );
     assert_eq!(info(&server, "tiered_cold_keys"), 0);
     let set = || run_all(client, &[&format!("SET {short_key} v")]);
     assert_eq!(growth(&server, ["tiered_cold_keys"], set), [1]);

@@ -4,6 +4,7 @@ mod arrays;
 mod json;
 mod list_compression;
 mod probabilistic;
+mod set_ttl;
 mod sorting;
 mod streams;
 mod time_series;

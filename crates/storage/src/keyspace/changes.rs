@@ -248,10 +248,10 @@ impl Keyspace<'_> {
 
     /// Returns an empty list for [`Keyspace::attach_subkeys`].
     #[inline]
-    pub fn subkeys(&self) -> Subkeys {
+    pub fn subkeys(&self, class: NotifyClass) -> Subkeys {
         let enabled = self.store.config.notify_keyspace_events.get();
         let is_enabled = enabled & NotifyClass::ANY_SUBKEY_CHANNEL.0 != 0;
-        Subkeys((is_enabled && enabled & NotifyClass::HASH.0 != 0).then(Vec::new))
+        Subkeys((is_enabled && enabled & class.0 != 0).then(Vec::new))
     }
 
     /// Adds subkeys to the event `name` of `key`, which has just been queued. A `del` event may

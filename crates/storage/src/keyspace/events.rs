@@ -42,7 +42,7 @@ impl NotifyClass {
     pub(super) const ANY_SUBKEY_CHANNEL: Self = Self(0xF << 27);
 }
 
-/// The fields of a hash that an event concerns. It stays empty unless subkey notifications were
+/// The fields or members that an event concerns. It stays empty unless subkey notifications were
 /// enabled when [`Keyspace::subkeys`](super::Keyspace::subkeys) created it.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Subkeys(pub(super) Option<Vec<Box<[u8]>>>);

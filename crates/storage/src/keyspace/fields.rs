@@ -1,4 +1,5 @@
-//! Active expiry of hash fields.
+//! Expiry of hash fields and set members. The index treats a set like a hash, and its members like
+//! fields.
 //!
 //! Each [`Db`] has an index of the hashes with expiring fields. It maps each key to a lower bound
 //! of the expiry times of its fields. Setting a field TTL or inserting such a hash updates the
@@ -8,14 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tsubame_base::sys::defrag::Defrag;
 use tsubame_types::blob::Field;
-use tsubame_types::hash::Hash;
+use tsubame_types::set::Set;
 use tsubame_types::table::{DefragCursor, Table, hash_bytes};
 
 use super::db::Db;
 use super::entry::{Entry, into_obj_mut};
 use super::events::NotifyClass;
 use super::key::Key;
-use super::obj::Typed;
+use super::obj::{Obj, ObjType};
 use super::view::Keyspace;
 
 /// Limits for one step: the hashes examined, and the fields examined per hash.
@@ -23,10 +24,23 @@ const STEP_HASHES: usize = 20;
 const STEP_FIELDS: usize = 400;
 
 static HAS_BEEN_USED: AtomicBool = AtomicBool::new(false);
+static HAS_BEEN_USED_FOR_SETS: AtomicBool = AtomicBool::new(false);
 
-/// Returns `false` if no hash field in this process has ever had a TTL.
+/// Returns `false` if no hash field or set member in this process has ever had a TTL.
 pub fn may_have_field_ttls() -> bool {
     HAS_BEEN_USED.load(Ordering::Relaxed)
+}
+
+/// Returns `false` if no set member in this process has ever had a TTL.
+#[inline]
+pub fn may_have_member_ttls() -> bool {
+    HAS_BEEN_USED_FOR_SETS.load(Ordering::SeqCst)
+}
+
+fn note_member_ttl() {
+    if !may_have_member_ttls() {
+        HAS_BEEN_USED_FOR_SETS.store(true, Ordering::SeqCst);
+    }
 }
 
 /// The index. Each key is stored as a [`Field`] with an expiry time and an empty value.
@@ -54,6 +68,9 @@ impl FieldExpiryIndex {
     #[inline]
     pub(super) fn on_insert(&mut self, key: &Key<'_>, entry: &Entry) -> Option<u64> {
         let at = entry.min_field_expiry_ms()?;
+        if entry.kind() == ObjType::Set {
+            note_member_ttl();
+        }
         self.record(key, at);
         Some(at)
     }
@@ -93,17 +110,17 @@ impl FieldExpiryIndex {
 }
 
 impl Db {
-    /// Returns the number of hashes with expiring fields.
+    /// Returns the number of hashes and sets with expiring elements.
     pub fn volatile_hashes(&self) -> usize {
         self.indexes.field_expiries.len()
     }
 
-    /// Returns `true` if any hash field has a TTL. Unlike the count, this ignores stale index
-    /// entries.
-    pub fn has_field_ttls(&self) -> bool {
+    /// Returns `true` if a value of this type has an element with a TTL. Unlike the count, this
+    /// ignores stale index entries.
+    pub fn has_element_ttls(&self, kind: ObjType) -> bool {
         self.indexes.field_expiries.0.iter().any(|indexed| {
             let entry = self.find(&Key::new(indexed.name()));
-            entry.is_some_and(|entry| entry.min_field_expiry_ms().is_some())
+            entry.is_some_and(|entry| entry.kind() == kind && entry.min_field_expiry_ms().is_some())
         })
     }
 }
@@ -114,6 +131,72 @@ impl Keyspace<'_> {
         let db = self.db;
         self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at);
         self.record_expiry(key, at);
+    }
+
+    /// Records that a member of the set at `key` expires at `at`.
+    pub fn record_member_expiry(&mut self, key: &Key<'_>, at: u64) {
+        note_member_ttl();
+        self.record_field_expiry(key, at);
+    }
+
+    /// Returns the length of the set at `key` if some of its members may have expired.
+    #[inline]
+    pub fn len_of_due_set(&self, key: &Key<'_>) -> Option<usize> {
+        if !may_have_member_ttls() {
+            return None;
+        }
+        match self.db_for_key(self.db, key).find(key)?.obj()? {
+            Obj::Set(set) if set.may_have_expired(self.expiry_cutoff_ms()) => Some(set.len()),
+            _ => None,
+        }
+    }
+
+    /// Deletes those of the named members that have expired. A replica sees a member until its
+    /// deletion is propagated, so this must precede a write that depends on these members.
+    pub fn expire_members<'n>(&mut self, key: &Key<'_>, names: impl Iterator<Item = &'n [u8]>) {
+        self.expire_members_with(key, |set, now_ms, expired| {
+            for name in names {
+                if set.expiry(name).flatten().is_some_and(|at| at <= now_ms) {
+                    set.remove(name);
+                    expired.push(name.into());
+                }
+            }
+        });
+    }
+
+    /// Like [`Keyspace::expire_members`], for a write that depends on all members.
+    pub fn expire_all_members(&mut self, key: &Key<'_>) {
+        let mut next = self.is_logged().then_some(0);
+        while let Some(cursor) = next.take() {
+            self.expire_members_with(key, |set, now_ms, expired| {
+                let sweep =
+                    set.sweep_expired(now_ms, STEP_FIELDS, cursor, |it| expired.push(it.into()));
+                next = (sweep.cursor != 0).then_some(sweep.cursor);
+            });
+        }
+    }
+
+    /// Calls `remove` if the key holds a set that is due, and reports the members that it lists.
+    fn expire_members_with(
+        &mut self,
+        key: &Key<'_>,
+        remove: impl FnOnce(&mut Set, u64, &mut Vec<Box<[u8]>>),
+    ) {
+        if self.len_of_due_set(key).is_none() {
+            return;
+        }
+        let (now_ms, mut expired) = (self.now_ms, Vec::new());
+        let Ok(Some(set)) = self.write_no_touch::<Set>(key) else { return };
+        remove(set, now_ms, &mut expired);
+        let is_empty = set.is_empty();
+        if !set.is_volatile() {
+            self.clear_field_expiry(key);
+        }
+        if !expired.is_empty() {
+            let mut ks = self.with_db(self.db);
+            ks.writer_id = 0;
+            ks.report_expired(key, ObjType::Set, &expired, is_empty);
+        }
     }
 
     /// Records that the hash at `key` has no expiring fields left.
@@ -146,13 +229,33 @@ impl Keyspace<'_> {
         }
     }
 
-    fn propagate_expired_fields(&mut self, key: &Key<'_>, expired: &[Field], is_empty: bool) {
-        let names = expired.iter().map(Field::name);
-        self.effects.log.push_with(self.db, |w| w.arg("HDEL").arg(key.bytes).args(names));
+    /// Runs the write hook for expired elements that were removed, and propagates their deletion.
+    fn report_expired(
+        &mut self,
+        key: &Key<'_>,
+        kind: ObjType,
+        names: &[Box<[u8]>],
+        is_empty: bool,
+    ) {
+        let (class, event, command) = match kind {
+            ObjType::Set => (NotifyClass::SET, "sexpired", "SREM"),
+            _ => (NotifyClass::HASH, "hexpired", "HDEL"),
+        };
+        let mut subkeys = self.subkeys(class);
+        names.iter().for_each(|name| subkeys.push(name));
+        self.store.record_expired(key.hash, self.now_ms);
+        self.stats.expired_fields.add(names.len() as u64);
+        self.elements_removed(key, class, event, 0, is_empty);
+        self.attach_subkeys(key, event, subkeys);
+        // Expiry invalidates the key, although it does not add to the dirty counter.
+        self.signal_modified(key);
+        if self.is_logged() {
+            let names = names.iter().map(|name| &**name);
+            self.effects.log.push_with(self.db, |w| w.arg(command).arg(key.bytes).args(names));
+        }
         if is_empty {
             self.propagate_deletion(self.db, key, self.store.config.lazyfree_lazy_expire.get());
         }
-        self.effects.log.end_transaction();
     }
 
     fn expire_fields(&mut self, db: u16, key: &Key<'_>) {
@@ -167,28 +270,28 @@ impl Keyspace<'_> {
             return;
         }
         self.before_document_write(db, key, None);
-        let mut subkeys = self.subkeys();
         let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key) else { return };
         if entry.min_field_expiry_ms().is_some() {
             entry.expand();
         }
-        let Some(hash) = into_obj_mut(entry).and_then(Hash::of_mut) else { return };
         let mut expired = Vec::new();
-        let sweep = hash.sweep_expired(now_ms, STEP_FIELDS, 0, |field| {
-            subkeys.push(field.name());
-            expired.extend(is_logged.then_some(field));
-        });
-        let (is_empty, earliest) = (hash.is_empty(), hash.min_expiry_ms());
-        if sweep.removed > 0 {
-            self.store.record_expired(key.hash, now_ms);
-            self.stats.expired_fields.add(sweep.removed as u64);
-            let mut ks = self.with_db(db);
-            ks.elements_removed(key, NotifyClass::HASH, "hexpired", 0, is_empty);
-            ks.attach_subkeys(key, "hexpired", subkeys);
-            // Expiry invalidates the key, although it does not add to the dirty counter.
-            ks.signal_modified(key);
+        let (kind, is_empty, earliest) = match into_obj_mut(entry) {
+            Some(Obj::Hash(hash)) => {
+                hash.sweep_expired(now_ms, STEP_FIELDS, 0, |field| {
+                    expired.push(field.name().into())
+                });
+                (ObjType::Hash, hash.is_empty(), hash.min_expiry_ms())
+            }
+            Some(Obj::Set(set)) => {
+                set.sweep_expired(now_ms, STEP_FIELDS, 0, |member| expired.push(member.into()));
+                (ObjType::Set, set.is_empty(), set.min_expiry_ms())
+            }
+            _ => return,
+        };
+        if !expired.is_empty() {
+            self.with_db(db).report_expired(key, kind, &expired, is_empty);
             if is_logged {
-                ks.propagate_expired_fields(key, &expired, is_empty);
+                self.effects.log.end_transaction();
             }
         }
         if let Some(at) = earliest {

@@ -19,6 +19,7 @@ impl FromConfig for Limits {
             set: SetLimits::from_config(config),
             zset: zset::Limits::from_config(config),
             hash: HashLimits::from_config(config),
+            bitmap_bytes: config.proto_max_bulk_len.get() as usize,
         }
     }
 }

@@ -71,7 +71,7 @@ pub use evict::{
     CandidateState, EvictableCounts, EvictionCandidate, EvictionOrder, EvictionPool, EvictionScope,
 };
 pub use expire::{ExpiryPolicy, VolatileCounts};
-pub use fields::may_have_field_ttls;
+pub use fields::{may_have_field_ttls, may_have_member_ttls};
 pub use immovable::{ImmovableValue, ImmovableValues};
 pub use key::{Key, KeyHint, KeyId, key_slot};
 pub use labels::Labels;

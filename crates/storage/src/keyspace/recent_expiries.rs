@@ -37,7 +37,7 @@ pub(super) struct RecentExpiries {
 
 impl Store {
     /// Records an expiry of the key with this hash. Its shard must be latched.
-    pub(super) fn record_expired(&self, hash: u64, now_ms: u64) {
+    pub fn record_expired(&self, hash: u64, now_ms: u64) {
         match self.lock_table.conflicts_with(KeyspaceAccess::Values) {
             true => self.recent_expiries.record_exact(hash, now_ms),
             false => self.recent_expiries.record_in_bucket(hash, now_ms),

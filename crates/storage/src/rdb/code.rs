@@ -13,9 +13,11 @@ pub enum Format {
     Redis12,
     /// Redis 8.8.
     Redis14,
+    /// Redis 8.12. It is declared only if a set member has a TTL.
+    Redis17,
     /// Valkey 9.
     Valkey80Plain,
-    /// Valkey 9, extended by the idempotent producers of Redis.
+    /// Valkey 9, extended by the idempotent producers and the member TTLs of Redis.
     Valkey80,
 }
 
@@ -23,6 +25,7 @@ impl Format {
     pub fn magic(self) -> &'static [u8; 9] {
         match self {
             Self::Valkey80 | Self::Valkey80Plain => b"VALKEY080",
+            Self::Redis17 => b"REDIS0017",
             Self::Redis14 => b"REDIS0014",
             Self::Redis12 => b"REDIS0012",
             Self::Redis11 => b"REDIS0011",
@@ -34,6 +37,7 @@ impl Format {
     pub fn version(self) -> u16 {
         match self {
             Self::Valkey80 | Self::Valkey80Plain => 80,
+            Self::Redis17 => 17,
             Self::Redis14 => 14,
             Self::Redis12 => 12,
             Self::Redis11 => 11,
@@ -45,24 +49,34 @@ impl Format {
         self >= Self::Valkey80Plain
     }
 
-    /// Returns `true` if the format can represent every value. Such output declares the oldest
-    /// version that its values allow.
+    /// Returns `true` if the format can represent every value of Redis 8.8. Such output declares
+    /// the oldest version that its values allow.
     pub fn is_complete(self) -> bool {
-        matches!(self, Self::Redis14 | Self::Valkey80)
+        matches!(self, Self::Redis14 | Self::Redis17 | Self::Valkey80)
+    }
+
+    /// Returns `true` if the format can represent the expiry times of set members.
+    pub fn has_member_ttls(self) -> bool {
+        matches!(self, Self::Redis17 | Self::Valkey80)
     }
 
     /// Returns the version to declare instead of this one if the output of `encoded_as` has a *short
     /// backlen*. Servers before Redis 8.8 and Valkey 9.1 expect one more byte after a listpack entry
     /// of 16,383 bytes, and would misread the entries that follow.
     pub fn with_short_backlens(self, encoded_as: Self) -> Self {
-        if self >= Self::Redis14 { self } else { encoded_as }
+        match encoded_as {
+            _ if self >= Self::Redis14 => self,
+            Self::Redis17 => Self::Redis14,
+            _ => encoded_as,
+        }
     }
 
-    /// Returns `true` if the format keeps all of `value`. Otherwise, a hash is
+    /// Returns `true` if the format keeps all of `value`. Otherwise, a hash or a set is
     /// [refused](super::Unsupported), and a stream loses its idempotent producers.
     pub fn represents(self, value: ValueRef<'_>) -> bool {
         match value {
             ValueRef::Obj(Obj::Hash(hash)) => self >= Self::Redis12 || hash.volatile_len() == 0,
+            ValueRef::Obj(Obj::Set(set)) => self.has_member_ttls() || !set.is_volatile(),
             ValueRef::Obj(Obj::Stream(it)) => self.is_complete() || it.producers().is_none(),
             _ => true,
         }
@@ -70,7 +84,7 @@ impl Format {
 }
 
 /// The newest version of Redis whose types are all known.
-pub(super) const REDIS_VERSION_MAX: u16 = 15;
+pub(super) const REDIS_VERSION_MAX: u16 = 17;
 
 /// Selects the meaning of the codes on which Redis and Valkey disagree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,9 +203,16 @@ pub(super) enum RdbType {
     HashTemplateListpackRef = REDIS | 30,
     HashTemplateArray = REDIS | 31,
     HashTemplateArrayRef = REDIS | 32,
+    /// A [compressed bitmap](super::roaring) of Redis 8.12, which is loaded as a string.
+    Bitmap = REDIS | 33,
+    /// A listpack of member and expiry time pairs.
+    SetListpackTtls = REDIS | 34,
+    /// A set whose member expiry times are relative to the earliest one. Valkey does not use this
+    /// code, so both dialects accept it.
+    SetTtls = 35,
 }
 
-const TYPES: [RdbType; 33] = [
+const TYPES: [RdbType; 36] = [
     RdbType::String,
     RdbType::List,
     RdbType::Set,
@@ -225,14 +246,17 @@ const TYPES: [RdbType; 33] = [
     RdbType::HashTemplateListpackRef,
     RdbType::HashTemplateArray,
     RdbType::HashTemplateArrayRef,
+    RdbType::Bitmap,
+    RdbType::SetListpackTtls,
+    RdbType::SetTtls,
 ];
 
-static REDIS_TYPES: [Option<RdbType>; 33] = build_type_table(VALKEY);
-static VALKEY_TYPES: [Option<RdbType>; 33] = build_type_table(REDIS);
+static REDIS_TYPES: [Option<RdbType>; 36] = build_type_table(VALKEY);
+static VALKEY_TYPES: [Option<RdbType>; 36] = build_type_table(REDIS);
 
 /// Builds a table of types by code, without the types flagged with `excluded_dialect`.
-const fn build_type_table(excluded_dialect: u16) -> [Option<RdbType>; 33] {
-    let (mut table, mut index) = ([None; 33], 0);
+const fn build_type_table(excluded_dialect: u16) -> [Option<RdbType>; 36] {
+    let (mut table, mut index) = ([None; 36], 0);
     while index < TYPES.len() {
         let rdb_type = TYPES[index];
         if rdb_type as u16 & excluded_dialect == 0 {
@@ -266,7 +290,8 @@ impl RdbType {
     }
 
     pub(super) fn has_template(self) -> bool {
-        self.code() >= Self::HashTemplateListpack.code()
+        (Self::HashTemplateListpack.code()..=Self::HashTemplateArrayRef.code())
+            .contains(&self.code())
     }
 
     /// Returns the type in a DUMP payload. Migration tools rewrite the version in the footer, so it
@@ -316,9 +341,13 @@ impl RdbType {
     /// Returns the name that TYPE reports.
     pub(super) fn type_name(self) -> &'static str {
         match self {
-            Self::String => "string",
+            Self::String | Self::Bitmap => "string",
             Self::List | Self::ListZiplist | Self::ListQuicklist | Self::ListQuicklist2 => "list",
-            Self::Set | Self::SetIntset | Self::SetListpack => "set",
+            Self::Set
+            | Self::SetIntset
+            | Self::SetListpack
+            | Self::SetListpackTtls
+            | Self::SetTtls => "set",
             Self::ZsetText | Self::Zset | Self::ZsetZiplist | Self::ZsetListpack => "zset",
             Self::Hash
             | Self::HashZipmap

@@ -11,7 +11,7 @@ use tsubame_types::hash::{Hash, HashLimits, SetOutcome, Ttl};
 use tsubame_types::intset::Intset;
 use tsubame_types::list::{End, List, ListLoader, NodeLimit};
 use tsubame_types::listpack::{Listpack, Value};
-use tsubame_types::set::{Set, SetLimits};
+use tsubame_types::set::{EXPIRY_MS_MAX, Set, SetLimits};
 use tsubame_types::table::hash_bytes;
 use tsubame_types::zset::{AddOutcome, Zset};
 use tsubame_types::{Limits, zset};
@@ -20,7 +20,7 @@ use super::code::{NODE_PACKED, NODE_PLAIN, RdbType};
 use super::error::RdbError;
 use super::reader::{EncodedString, Reader};
 use super::template::Templates;
-use super::{module, stream, ziplist, zipmap};
+use super::{module, roaring, stream, ziplist, zipmap};
 use crate::keyspace::value::module_name;
 use crate::keyspace::{EMBEDDED_BYTES_MAX, Entry, Obj};
 
@@ -30,7 +30,7 @@ pub enum Decoded {
     Entry(Entry),
     /// An empty collection. Redis and Valkey never write one, and skip it when loading.
     Empty,
-    /// A hash whose fields have all expired.
+    /// A hash or a set whose elements have all expired.
     Expired,
 }
 
@@ -57,6 +57,10 @@ pub(super) fn decode_entry(
                 expires_at_ms,
             )?));
         }
+        RdbType::Bitmap => {
+            let bytes = roaring::decode(reader, limits.bitmap_bytes)?;
+            return Ok(Decoded::Entry(string_entry(key, bytes.into(), expires_at_ms)));
+        }
         RdbType::List => Obj::List(decode_list(reader, limits.list)?),
         RdbType::ListZiplist => {
             let mut list = List::loader(limits.list);
@@ -69,6 +73,15 @@ pub(super) fn decode_entry(
         RdbType::Set => Obj::Set(decode_set(reader, &limits.set)?),
         RdbType::SetIntset => Obj::Set(decode_intset(&reader.string()?, &limits.set)?),
         RdbType::SetListpack => Obj::Set(decode_listpack_set(&reader.string()?, &limits.set)?),
+        RdbType::SetTtls | RdbType::SetListpackTtls => {
+            let mut set = decode_volatile_set(kind, reader, &limits.set)?;
+            let sweep =
+                set.sweep_expired(expiry_cutoff_ms.saturating_sub(1), usize::MAX, 0, |_| {});
+            if set.is_empty() && sweep.removed > 0 {
+                return Ok(Decoded::Expired);
+            }
+            Obj::Set(set)
+        }
         RdbType::ZsetText | RdbType::Zset => Obj::Zset(decode_zset(kind, reader, limits.zset)?),
         RdbType::ZsetZiplist => {
             Obj::Zset(decode_listpack_zset(ziplist::to_listpack(&reader.string()?)?, limits.zset)?)
@@ -153,15 +166,19 @@ fn decode_string(
 ) -> Result<Entry, RdbError> {
     Ok(match text {
         EncodedString::Int(int) => Entry::int(key, int.into(), expires_at_ms),
-        _ => match text.bytes()? {
-            // Reuse the decompression buffer to avoid a copy. The string is too long to be an
-            // integer.
-            Cow::Owned(bytes) if bytes.len() > EMBEDDED_BYTES_MAX => {
-                Entry::object(key, Obj::text(bytes), expires_at_ms)
-            }
-            bytes => Entry::string(key, &bytes, expires_at_ms),
-        },
+        _ => string_entry(key, text.bytes()?, expires_at_ms),
     })
+}
+
+#[inline]
+fn string_entry(key: &[u8], bytes: Cow<'_, [u8]>, expires_at_ms: Option<u64>) -> Entry {
+    match bytes {
+        // Reuse the decompression buffer to avoid a copy. The string is too long to be an integer.
+        Cow::Owned(bytes) if bytes.len() > EMBEDDED_BYTES_MAX => {
+            Entry::object(key, Obj::text(bytes), expires_at_ms)
+        }
+        bytes => Entry::string(key, &bytes, expires_at_ms),
+    }
 }
 
 fn decode_listpack(bytes: &[u8]) -> Result<Listpack, RdbError> {
@@ -263,6 +280,47 @@ fn decode_listpack_set(bytes: &[u8], limits: &SetLimits) -> Result<Set, RdbError
     let mut set = Set::Listpack(pack);
     set.convert_for_size_hint(b"", set.len(), limits);
     Ok(set)
+}
+
+fn decode_volatile_set(
+    kind: RdbType,
+    reader: &mut Reader<'_>,
+    limits: &SetLimits,
+) -> Result<Set, RdbError> {
+    const INVALID: RdbError = RdbError::Malformed("invalid member expiry time");
+    let min_expiry_ms = u64::from_le_bytes(reader.array()?);
+    let mut set = Set::Table(Box::default());
+    let add = |set: &mut Set, member: &[u8], expiry: Option<u64>| {
+        if expiry.is_some_and(|at| at > EXPIRY_MS_MAX) {
+            return Err(INVALID);
+        }
+        let len = set.len();
+        set.put(member, expiry.map(|at| at.max(1)), limits);
+        if set.len() > len { Ok(()) } else { Err(DUPLICATE) }
+    };
+    if kind == RdbType::SetListpackTtls {
+        let pack = decode_listpack(&reader.string()?)?;
+        check_pairs(&pack)?;
+        for (member, time) in pack.pairs() {
+            let Value::Int(at @ 0..) = time else { return Err(INVALID) };
+            add(&mut set, member.bytes(&mut itoa::Buffer::new()), (at > 0).then_some(at as u64))?;
+        }
+        return Ok(set);
+    }
+    let count = reader.length()?;
+    set.reserve(reader.capacity_for(count));
+    let read = |set: &Set| {
+        let (expiry, member) = (read_relative_expiry(reader, min_expiry_ms)?, reader.string()?);
+        set.prefetch(1, Some(&member));
+        Ok((member, expiry))
+    };
+    insert_prefetched(count, &mut set, read, |set, (member, expiry)| add(set, &member, expiry))?;
+    Ok(set)
+}
+
+/// See [`write_relative_expiry`](super::encoder::write_relative_expiry).
+fn read_relative_expiry(reader: &mut Reader<'_>, min_ms: u64) -> Result<Option<u64>, RdbError> {
+    Ok(reader.length()?.checked_sub(1).map(|offset| min_ms.saturating_add(offset)))
 }
 
 // Sorted sets
@@ -385,10 +443,7 @@ impl<'a> HashBuilder<'a> {
         self.hash.reserve(reader.capacity_for(count));
         let read = |fields: &Self| {
             let mut expires_at_ms = match kind {
-                RdbType::HashTtls => match reader.length()? {
-                    0 => None,
-                    ttl => Some(min_expiry_ms.saturating_add(ttl - 1)),
-                },
+                RdbType::HashTtls => read_relative_expiry(reader, min_expiry_ms)?,
                 RdbType::HashTtlsPreGa => Some(reader.length()?).filter(|at| *at > 0),
                 _ => None,
             };

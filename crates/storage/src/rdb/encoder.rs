@@ -22,11 +22,14 @@ const INTEGER_DIGITS_MAX: usize = 11;
 /// The latest hash field expiry time that Redis accepts. It rejects a file with a later one.
 pub(super) const REDIS_FIELD_EXPIRY_MAX: u64 = (1 << 48) - 3;
 
-/// The format cannot represent a value. This applies to hash field expiry before
-/// [`Format::Redis12`].
+/// The format cannot represent a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the RDB format does not support hash field expiration")]
-pub struct Unsupported;
+pub enum Unsupported {
+    #[error("the RDB format does not support hash field expiration")]
+    FieldTtls,
+    #[error("the RDB format does not support set member expiration")]
+    MemberTtls,
+}
 
 /// Serializes the elements of an RDB file. Each method appends to `out`.
 #[derive(Debug, Clone, Copy)]
@@ -120,12 +123,14 @@ impl Encoder {
     pub fn required_format(&self, value: ValueRef<'_>) -> Format {
         let kind = match value {
             ValueRef::Obj(Obj::Hash(hash)) => self.hash_type(hash).ok(),
+            ValueRef::Obj(Obj::Set(set)) => self.set_type(set).ok(),
             ValueRef::Obj(Obj::Stream(stream)) => Some(self.stream_type(stream)),
             ValueRef::Obj(Obj::Extension(value)) => Some(extension_type(&**value)),
             _ => None,
         };
         match kind {
             Some(RdbType::HashExpiry) => Format::Valkey80,
+            Some(RdbType::SetTtls) => Format::Redis17,
             Some(RdbType::Stream4 | RdbType::Stream5 | RdbType::Array) => Format::Redis14,
             Some(RdbType::HashTtls) => Format::Redis12,
             Some(RdbType::Module) => Format::Redis10,
@@ -176,6 +181,7 @@ impl Encoder {
                 unreachable!("string objects are returned as bytes or integers")
             }
             Obj::List(list) => self.list(out, list),
+            Obj::Set(set) if set.is_volatile() => (self.volatile_set(out, set)?, false),
             Obj::Set(set) => self.set(out, set),
             Obj::Zset(zset) => self.zset(out, zset),
             Obj::Hash(hash) => self.hash(out, hash)?,
@@ -222,6 +228,27 @@ impl Encoder {
         }
     }
 
+    fn volatile_set(&self, out: &mut Vec<u8>, set: &Set) -> Result<RdbType, Unsupported> {
+        let kind = self.set_type(set)?;
+        let min_expiry_ms = set.entries().filter_map(|(_, at)| at).min().unwrap_or(0);
+        out.extend_from_slice(&min_expiry_ms.to_le_bytes());
+        write_length(out, set.len() as u64);
+        for (member, expires_at_ms) in set.entries() {
+            write_relative_expiry(out, expires_at_ms, min_expiry_ms);
+            self.element(out, member);
+        }
+        Ok(kind)
+    }
+
+    /// Returns the type of a set that is written member by member.
+    pub(super) fn set_type(&self, set: &Set) -> Result<RdbType, Unsupported> {
+        match set.is_volatile() {
+            false => Ok(RdbType::Set),
+            true if self.format.has_member_ttls() => Ok(RdbType::SetTtls),
+            true => Err(Unsupported::MemberTtls),
+        }
+    }
+
     fn zset(&self, out: &mut Vec<u8>, zset: &Zset) -> (RdbType, bool) {
         if let Some(pack) = zset.as_listpack() {
             return (RdbType::ZsetListpack, self.listpack(out, pack.as_bytes()));
@@ -256,8 +283,8 @@ impl Encoder {
         Ok(match self.format {
             _ if hash.volatile_len() == 0 => RdbType::Hash,
             Format::Valkey80 | Format::Valkey80Plain => RdbType::HashExpiry,
-            Format::Redis12 | Format::Redis14 => RdbType::HashTtls,
-            Format::Redis11 | Format::Redis10 => return Err(Unsupported),
+            Format::Redis12 | Format::Redis14 | Format::Redis17 => RdbType::HashTtls,
+            Format::Redis11 | Format::Redis10 => return Err(Unsupported::FieldTtls),
         })
     }
 
@@ -285,8 +312,7 @@ impl Encoder {
         expires_at_ms: Option<u64>,
     ) {
         if kind == RdbType::HashTtls {
-            let ttl = |at: u64| at.min(REDIS_FIELD_EXPIRY_MAX) - min_expiry_ms + 1;
-            write_length(out, expires_at_ms.map_or(0, ttl));
+            write_relative_expiry(out, expires_at_ms, min_expiry_ms);
         }
         self.element(out, name);
         self.element(out, value);
@@ -329,6 +355,12 @@ impl Encoder {
             out.extend_from_slice(bytes);
         }
     }
+}
+
+/// Writes the expiry time of an element as 1 plus its distance from the earliest one, or 0 for
+/// none.
+pub(super) fn write_relative_expiry(out: &mut Vec<u8>, expiry: Option<u64>, min_expiry_ms: u64) {
+    write_length(out, expiry.map_or(0, |at| at.min(REDIS_FIELD_EXPIRY_MAX) - min_expiry_ms + 1));
 }
 
 /// Writes a length in its shortest encoding.

@@ -32,6 +32,7 @@ mod payload;
 mod payload_writer;
 mod pieces;
 mod reader;
+mod roaring;
 mod split;
 mod stream;
 mod template;

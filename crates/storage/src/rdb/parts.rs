@@ -6,7 +6,9 @@ use tsubame_types::listpack::Value;
 use tsubame_types::snapshot::SnapshotPart;
 
 use super::code::{RdbType, item};
-use super::encoder::{Encoder, REDIS_FIELD_EXPIRY_MAX, Unsupported, write_length};
+use super::encoder::{
+    Encoder, REDIS_FIELD_EXPIRY_MAX, Unsupported, write_length, write_relative_expiry,
+};
 use super::module::{extension_type, write_module_id};
 use crate::keyspace::value::ModuleItem;
 use crate::keyspace::{Entry, Obj, Usage};
@@ -19,7 +21,7 @@ const COMPRESS_BYTES_MAX: usize = 64 * 1024;
 pub struct PartEncoder {
     encoder: Encoder,
     kind: RdbType,
-    /// No field of the hash expires before this time.
+    /// No element expires before this time.
     min_expiry_ms: u64,
     has_producers: bool,
 }
@@ -51,7 +53,7 @@ impl PartEncoder {
         let kind = match obj {
             Obj::Int(_) | Obj::Raw(_) | Obj::Long(_) => return Ok(None),
             Obj::List(_) => RdbType::ListQuicklist2,
-            Obj::Set(_) => RdbType::Set,
+            Obj::Set(set) => encoder.set_type(set)?,
             Obj::Zset(_) => RdbType::Zset,
             Obj::Hash(hash) => encoder.hash_type(hash)?,
             Obj::Stream(stream) => encoder.stream_type(stream),
@@ -60,7 +62,13 @@ impl PartEncoder {
         write_type(out, kind);
         match obj {
             Obj::List(list) => write_length(out, list.node_count() as u64),
-            Obj::Set(set) => write_length(out, set.len() as u64),
+            Obj::Set(set) => {
+                if let Some(at) = set.min_expiry_ms() {
+                    min_expiry_ms = at;
+                    out.extend_from_slice(&at.to_le_bytes());
+                }
+                write_length(out, set.len() as u64);
+            }
             Obj::Zset(zset) => write_length(out, zset.len() as u64),
             Obj::Hash(hash) => {
                 min_expiry_ms = hash.min_expiry_ms().unwrap_or(0).min(REDIS_FIELD_EXPIRY_MAX);
@@ -81,7 +89,16 @@ impl PartEncoder {
             ..self.encoder
         };
         match part {
-            SnapshotPart::Member(member) => encoder(member.len()).string(out, member),
+            SnapshotPart::Member(member) => {
+                if self.kind == RdbType::SetTtls {
+                    write_relative_expiry(out, None, self.min_expiry_ms);
+                }
+                encoder(member.len()).string(out, member);
+            }
+            SnapshotPart::ExpiringMember(member, at) => {
+                write_relative_expiry(out, Some(at), self.min_expiry_ms);
+                encoder(member.len()).string(out, member);
+            }
             SnapshotPart::ScoredMember(member, score) => {
                 encoder(member.len()).string(out, member);
                 out.extend_from_slice(&score.to_le_bytes());

@@ -47,15 +47,19 @@ pub fn dump(encoder: &Encoder, value: ValueRef<'_>) -> Result<Vec<u8>, Unsupport
 }
 
 /// Like [`dump`], for the replication stream, which Redis 8.8 and Valkey 9.1 must both read. Leaves
-/// out the expiry times of hash fields and the producers of a stream.
+/// out the expiry times of hash fields and the producers of a stream. A set with member TTLs stays
+/// complete, because those servers are not sent one.
 pub fn dump_portable(encoder: &Encoder, value: ValueRef<'_>) -> Vec<u8> {
-    const SUPPORTED: &str = "only the expiry times of fields depend on the format";
+    const SUPPORTED: &str = "only the expiry times of elements depend on the format";
     // Of the formats with current backlens, only this one has no later type for a stream.
     let is_current = encoder.format >= Format::Redis14;
     let format = if is_current { Format::Valkey80Plain } else { encoder.format };
     let (encoder, mut out) = (&Encoder { format, ..*encoder }, Vec::new());
     match value {
         ValueRef::Obj(Obj::Extension(_)) => return dump(encoder, value).expect(SUPPORTED),
+        ValueRef::Obj(Obj::Set(set)) if set.is_volatile() => {
+            return dump(&Encoder { format: Format::Redis17, ..*encoder }, value).expect(SUPPORTED);
+        }
         ValueRef::Obj(Obj::Hash(hash)) if hash.volatile_len() > 0 => {
             out.push(RdbType::Hash.code());
             encoder.hash_header(&mut out, RdbType::Hash, hash, 0);

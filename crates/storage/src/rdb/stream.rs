@@ -195,7 +195,9 @@ impl Encoder {
         let has_released = |(_, group): (_, &Group)| !group.consumer(UNOWNED).pending().is_empty();
         match self.format {
             Format::Redis10 => RdbType::Stream2,
-            Format::Redis14 if stream.groups.iter().any(has_released) => RdbType::Stream5,
+            Format::Redis14 | Format::Redis17 if stream.groups.iter().any(has_released) => {
+                RdbType::Stream5
+            }
             format if format.is_complete() && stream.producers().is_some() => RdbType::Stream4,
             _ => RdbType::Stream3,
         }

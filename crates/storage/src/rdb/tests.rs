@@ -22,6 +22,7 @@ fn limits(entries: usize) -> Limits {
         set: SetLimits { intset_entries: entries, listpack_entries: entries, listpack_value: 64 },
         zset: zset::Limits { entries, value_bytes: 64 },
         hash: HashLimits { listpack_entries: entries, listpack_value: 64 },
+        bitmap_bytes: 1 << 18,
     }
 }
 
@@ -387,7 +388,7 @@ fn detects_truncation_and_bad_checksums() {
     let len = changed.len();
     changed[len - 8..].fill(0);
     assert_eq!(end_of(&changed), "whole", "no checksum");
-    assert_eq!(end_of(b"REDIS0016"), "Can't handle RDB format version REDIS0016");
+    assert_eq!(end_of(b"REDIS0018"), "Can't handle RDB format version REDIS0018");
     assert_eq!(end_of(b"VALKEY012"), "Can't handle RDB format version VALKEY012");
     assert_eq!(end_of(b"RUBBISH00"), "invalid RDB signature");
 }
@@ -452,7 +453,7 @@ fn field_expiry_is_encoded_per_format() {
         encoder.header(&mut out);
         let result = encoder.entry(&mut out, &entry, None);
         if matches!(format, Format::Redis10 | Format::Redis11) {
-            assert_eq!((result, out.len()), (Err(Unsupported), 9));
+            assert_eq!((result, out.len()), (Err(Unsupported::FieldTtls), 9));
             continue;
         }
         let Ok(Item::Key(record)) = Parser::new(&out[..]).next() else { panic!("{format:?}") };

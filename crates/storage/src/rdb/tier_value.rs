@@ -76,6 +76,7 @@ pub(crate) fn decode(
         set: SetLimits { intset_entries: max, listpack_entries: max, listpack_value: max },
         zset: zset::Limits { entries: max, value_bytes: max },
         hash: HashLimits { listpack_entries: max, listpack_value: max },
+        bitmap_bytes: 0,
     };
     match decode_entry(kind, key, expires_at_ms, reader, &limits, 0)? {
         Decoded::Entry(mut entry) => {

@@ -101,7 +101,7 @@ impl Dump {
         let bytes = if is_memory { memory_bytes } else { self.bytes_min };
         let contents = match &self.form {
             Form::Small(payload) => decode_entry(&payload.bytes, key, 0).flatten().and_then(|it| {
-                rdb::dump(&Encoder { format: Format::Redis14, compress: false }, it.value()).ok()
+                rdb::dump(&Encoder { format: Format::Redis17, compress: false }, it.value()).ok()
             }),
             Form::Large(_) if self.type_name == "hash" => return,
             Form::Opaque(_) => return,

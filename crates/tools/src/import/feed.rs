@@ -253,7 +253,7 @@ impl State {
             // A key miss changes nothing.
             "keymiss" => return,
             // Expiry is not a write by a client.
-            "expired" | "hexpired" => {}
+            "expired" | "hexpired" | "sexpired" => {}
             _ => self.event_count += 1,
         }
         *self.categories.entry(node).or_default() |= catalog.categories_of(event).unwrap_or(0);

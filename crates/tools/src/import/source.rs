@@ -9,7 +9,7 @@ use tsubame_base::sys::unix_ms;
 use tsubame_client::{Client, ScanOptions, Slot, Value};
 
 use super::dump::{Dump, Form, LARGE_BYTES_MIN};
-use super::export::{self, ExportError, FieldTtls};
+use super::export::{self, ElementTtls, ExportError, TtlAccess};
 use super::payloads::{Dumped, PayloadClient, Room, TransferError};
 use super::{Key, is_refusal, rules, unless_refused};
 use crate::common::{Deployment, Error, Result};
@@ -48,7 +48,7 @@ pub(super) struct SourceSide {
     can_measure: bool,
     /// `PEXPIRETIME` is available. Otherwise, expiry times come from `PTTL` and the tool's clock.
     pub(super) has_expiry_times: bool,
-    field_ttls: FieldTtls,
+    element_ttls: ElementTtls,
     is_tsubame: bool,
     is_target_sharded: bool,
     string_bytes_max: u64,
@@ -119,17 +119,28 @@ impl SourceSide {
         };
         let has_field_ttls =
             is_at_least("redis_version", [7, 4]) || is_at_least("valkey_version", [9, 0]);
+        let is_tsubame = !info.text("tsubame_version").is_empty();
+        let has_member_ttls = is_tsubame || is_at_least("redis_version", [8, 12]);
+        let access = |refusal: Option<String>, has_feature: bool| match refusal {
+            None => TtlAccess::Readable,
+            Some(reply) if has_feature || reply.starts_with("NOPERM") => TtlAccess::Denied,
+            Some(_) => TtlAccess::Unsupported,
+        };
         Ok(Self {
             can_dump: refusal("DUMP", &[]).await?.is_none(),
             can_measure: refusal("MEMORY USAGE", &[]).await?.is_none(),
             has_expiry_times: refusal("PEXPIRETIME", &[]).await?.is_none(),
-            field_ttls: match refusal("HPEXPIRETIME", &["FIELDS", "1", "field"]).await? {
-                None => FieldTtls::Readable,
-                Some(reply) if reply.starts_with("NOPERM") => FieldTtls::Denied,
-                Some(_) if has_field_ttls => FieldTtls::Denied,
-                Some(_) => FieldTtls::Unsupported,
+            element_ttls: ElementTtls {
+                fields: access(
+                    refusal("HPEXPIRETIME", &["FIELDS", "1", "a"]).await?,
+                    has_field_ttls,
+                ),
+                members: access(
+                    refusal("SPEXPIRETIME", &["MEMBERS", "1", "a"]).await?,
+                    has_member_ttls,
+                ),
             },
-            is_tsubame: !info.text("tsubame_version").is_empty(),
+            is_tsubame,
             is_target_sharded: target.is_some_and(|target| !target.owners.is_empty()),
             string_bytes_max,
             databases: RefCell::default(),
@@ -251,7 +262,7 @@ impl Source<'_> {
 
     /// Returns `true` if the source no longer has the value that was exported.
     pub(super) async fn has_changed(&self, key: &[u8], export: &export::Export) -> Result<bool> {
-        match export::digest(self.client(), key, self.side.field_ttls, export.cutoff_ms).await {
+        match export::digest(self.client(), key, self.side.element_ttls, export.cutoff_ms).await {
             Ok(digest) => Ok(digest != Some(export.digest)),
             Err(error) => Err(read_error(&error)),
         }
@@ -324,7 +335,7 @@ impl Source<'_> {
     async fn export(&self, name: &Key, size: u64, room: &Room) -> Result<SourceKey, TransferError> {
         let read = async {
             let client = self.client();
-            let export = export::export(client, name, self.side.field_ttls, room).await?;
+            let export = export::export(client, name, self.side.element_ttls, room).await?;
             // This comes last, because the key may have expired during the export.
             let expiry = client.cmd(self.side.expiry_command()).arg(&name[..]).as_::<i64>().await?;
             Ok(export.map(|export| (export, expiry)))

@@ -13,7 +13,7 @@ use tsubame_storage::rdb::{self, Item};
 
 use super::Key;
 use super::dump::{Dump, Form, LIMITS, is_same_value};
-use super::export::{self, EXPIRY_MARGIN_MS, ExportError, FieldTtls};
+use super::export::{self, EXPIRY_MARGIN_MS, ElementTtls, ExportError};
 use super::payloads::{Payload, PayloadClient};
 use super::source::{Source, SourceKey, State, memory_usage};
 use crate::common::commands::run_commands;
@@ -190,7 +190,7 @@ impl Target {
         let cutoff_ms = unix_ms() + margin_ms;
         let exported = keys.iter().filter_map(|(name, dump)| match &dump.form {
             Form::Commands(export) => {
-                Some(export::digest(client, name, FieldTtls::Readable, export.cutoff_ms))
+                Some(export::digest(client, name, ElementTtls::READABLE, export.cutoff_ms))
             }
             _ => None,
         });

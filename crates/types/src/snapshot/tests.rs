@@ -146,13 +146,18 @@ fn set_snapshot_is_point_in_time() {
     let limits = SetLimits { intset_entries: 0, listpack_entries: 0, listpack_value: 0 };
     let mut set = Set::new();
     (0..NAMES).step_by(2).for_each(|n| _ = set.add(n.to_string().as_bytes(), &limits));
+    (0..NAMES).step_by(6).for_each(|n| set.put(n.to_string().as_bytes(), Some(19), &limits));
     let parts = |set: &Set| {
-        set.iter().map(|member| format!("{:?}", SnapshotPart::Member(&member.to_vec()))).collect()
+        set.entries()
+            .map(|(it, at)| format!("{:?}", SnapshotPart::member(&it.to_vec(), at)))
+            .collect()
     };
     check_snapshot(&set, Set::commit, Set::defragment, false, parts, |set, rng| {
         random_transaction_step!(set, rng);
-        match rng.random_range(0..2) {
+        match rng.random_range(0..5) {
             0 => _ = set.add(&name(rng), &limits),
+            1 => set.put(&name(rng), Some(rng.random_range(1..100)), &limits),
+            2 => _ = set.sweep_expired(rng.random_range(1..20), 10, 0, |_| {}),
             _ => _ = set.remove(&name(rng)),
         }
     });

@@ -108,6 +108,26 @@ fn all_types_are_copied_without_config() {
 }
 
 #[test]
+fn member_ttls_are_copied_or_reported_as_a_loss() {
+    let source = Server::start(DEBUG);
+    write(&source, &["SADD small a", "SADDEX small EX 9999 MEMBERS 1 b"]);
+    eval(
+        &source,
+        "for n = 1, 300 do redis.call('SADDEX', 'large', 'EX', 9999 + n, 'MEMBERS', 2, n, \
+         string.rep('x', 20000) .. n) end",
+    );
+    let reads = "DEBUG DIGEST,SPEXPIRETIME small MEMBERS 2 a b,SPEXPIRETIME large MEMBERS 2 1 300";
+    for rules in ["", "-dump"] {
+        let target = Server::start(DEBUG);
+        restrict(&source, rules);
+        succeed(&target, &source, USER);
+        assert_copied(&target, &source, &[Data { writes: "", reads, losses: &[] }]);
+    }
+    restrict(&source, "-dump -spexpiretime");
+    fail(&Server::start(&[]), &source, USER, "2 key(s) cannot be copied exactly");
+}
+
+#[test]
 fn types_are_copied_without_dump() {
     check_managed_source(&Server::start(DEBUG), &[BASIC, REDIS_8, STACK], "-dump");
 }

@@ -180,6 +180,13 @@ pub fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
             let write = |out: &mut Vec<u8>, element: Vec<u8>| write_bulk(out, &element);
             write_batched(out, b"RPUSH", key, 1, list.iter_copied(), write)
         }
+        ValueRef::Obj(Obj::Set(set)) if set.is_volatile() => {
+            let mut writer = PartWriter { out: take(out), ..PartWriter::for_key(key) };
+            for (member, expires_at_ms) in set.entries() {
+                writer.write(SnapshotPart::member(member.bytes(&mut digits), expires_at_ms));
+            }
+            *out = writer.finish();
+        }
         ValueRef::Obj(Obj::Set(set)) => {
             write_batched(out, b"SADD", key, 1, set.iter(), write_element)
         }
@@ -292,6 +299,11 @@ impl PartWriter {
         let Self { key, out, stream, placeholders, .. } = self;
         match part {
             SnapshotPart::Member(member) => self.add(b"SADD", &[member]),
+            SnapshotPart::ExpiringMember(member, at) => {
+                let mut digits = itoa::Buffer::new();
+                let at = digits.format(at).as_bytes();
+                write_command(out, &[b"SADDEX", key, b"PXAT", at, b"MEMBERS", b"1", member]);
+            }
             SnapshotPart::ScoredMember(member, score) => {
                 self.add(b"ZADD", &[format_double(score).as_bytes(), member]);
             }

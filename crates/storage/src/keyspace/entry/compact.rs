@@ -299,11 +299,12 @@ impl Entry {
         }
     }
 
-    /// Returns a lower bound for the expiry times of the fields, if the value is a hash with any.
+    /// Returns a lower bound for the expiry times of the fields of a hash or the members of a set.
     #[inline]
     pub fn min_field_expiry_ms(&self) -> Option<u64> {
         match self.obj() {
             Some(Obj::Hash(hash)) => hash.min_expiry_ms(),
+            Some(Obj::Set(set)) => set.min_expiry_ms(),
             _ if self.is_compact() && self.stored_options() != 0 => self.parts().field_expiry_ms,
             _ => None,
         }

@@ -109,8 +109,10 @@ impl Value for Set {
         Self::free_effort(self)
     }
 
-    fn digest(&self, digest: &mut Digest, _: u64) {
-        self.iter().for_each(|member| digest.xor(member.bytes(&mut Buffer::new())));
+    fn digest(&self, digest: &mut Digest, expiry_cutoff_ms: u64) {
+        for member in self.live(expiry_cutoff_ms).iter() {
+            digest.xor(member.bytes(&mut Buffer::new()));
+        }
     }
 
     #[inline]

@@ -4,6 +4,7 @@
 //! with the server that it was copied from.
 
 use sha1::{Digest as _, Sha1};
+use tsubame_types::listpack::Value;
 use tsubame_types::node_tiering::NodeError;
 use tsubame_types::stream::{IdmpLimits, Stream, StreamPart};
 
@@ -52,7 +53,7 @@ impl Digest {
     }
 
     /// Returns the digest of a resident value. Unlike `DEBUG DIGEST`, it covers consumer groups and
-    /// the expiry times of fields. It omits what expires by `cutoff_ms`. Cold nodes are read with
+    /// the expiry times of elements. It omits what expires by `cutoff_ms`. Cold nodes are read with
     /// blocking calls.
     pub fn of_contents(found: KeyRef<'_>, cutoff_ms: u64) -> Result<Self, NodeError> {
         let mut digest = Self::of_type(found.kind().descriptor());
@@ -79,17 +80,20 @@ impl Digest {
         match found.obj() {
             Some(Obj::Stream(stream)) => add_stream_state(self, stream, cutoff_ms),
             Some(Obj::Hash(hash)) => {
-                for (name, _, expires_at_ms) in hash.iter_all() {
-                    if let Some(at) = expires_at_ms.filter(|at| *at > cutoff_ms) {
-                        self.xor(
-                            &[&at.to_be_bytes(), name.bytes(&mut itoa::Buffer::new())].concat(),
-                        );
-                    }
-                }
+                hash.iter_all().for_each(|(name, _, at)| self.add_expiry(name, at, cutoff_ms));
+            }
+            Some(Obj::Set(set)) if set.is_volatile() => {
+                set.entries().for_each(|(member, at)| self.add_expiry(member, at, cutoff_ms));
             }
             _ => {}
         }
         Ok(())
+    }
+
+    fn add_expiry(&mut self, name: Value<'_>, expires_at_ms: Option<u64>, cutoff_ms: u64) {
+        if let Some(at) = expires_at_ms.filter(|at| *at > cutoff_ms) {
+            self.xor(&[&at.to_be_bytes(), name.bytes(&mut itoa::Buffer::new())].concat());
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use tsubame_client::FromReply;
 use tsubame_types::list::NodeRef;
 use tsubame_types::snapshot::SnapshotPart;
 
-use super::{Exporter, FieldTtls, Result, text};
+use super::{Exporter, Result, TtlAccess, text};
 
 /// The length of the first piece of a string, and of the others.
 const STRING_PIECE_BYTES: (u64, u64) = (64 << 10, 512 << 10);
@@ -48,11 +48,18 @@ impl Exporter<'_> {
     }
 
     pub(super) async fn set(&mut self) -> Result<()> {
+        let access = self.element_ttls.members;
+        if access == TtlAccess::Denied {
+            self.export.loss = Some("SPEXPIRETIME is denied, so its members lose any TTLs");
+        }
         let mut cursor = Some(Bytes::from_static(b"0"));
         while let Some(members) = self.scan::<Vec<Bytes>>("SSCAN", &mut cursor).await? {
-            for member in members {
-                self.note(&[&member]);
-                self.write_part(SnapshotPart::Member(&member));
+            let times =
+                self.expiry_times(access, ["SPEXPIRETIME", "MEMBERS"], members.iter()).await?;
+            for (member, time) in members.iter().zip(times).filter(|(_, time)| *time != -2) {
+                let expires_at_ms = u64::try_from(time).ok();
+                self.note_expiring(&[member], expires_at_ms);
+                self.write_part(SnapshotPart::member(member, expires_at_ms));
             }
             self.end_page()?;
         }
@@ -73,18 +80,14 @@ impl Exporter<'_> {
     }
 
     pub(super) async fn hash(&mut self) -> Result<()> {
-        if self.field_ttls == FieldTtls::Denied {
+        let access = self.element_ttls.fields;
+        if access == TtlAccess::Denied {
             self.export.loss = Some("HPEXPIRETIME is denied, so its fields lose any TTLs");
         }
         let mut cursor = Some(Bytes::from_static(b"0"));
         while let Some(fields) = self.scan::<Vec<(Bytes, Bytes)>>("HSCAN", &mut cursor).await? {
-            let mut times = vec![-1; fields.len()];
-            if self.field_ttls == FieldTtls::Readable && !fields.is_empty() {
-                let (count, names) = (text(fields.len()), fields.iter().map(|(name, _)| &name[..]));
-                let args: Vec<&[u8]> = [b"FIELDS", &count[..]].into_iter().chain(names).collect();
-                times = self.call::<Vec<i64>>("HPEXPIRETIME", &args).await?;
-            }
-            // -2 stands for a field that is gone, and -1 for one without a TTL.
+            let names = fields.iter().map(|(name, _)| name);
+            let times = self.expiry_times(access, ["HPEXPIRETIME", "FIELDS"], names).await?;
             for ((name, value), time) in fields.iter().zip(times).filter(|(_, time)| *time != -2) {
                 let expires_at_ms = u64::try_from(time).ok();
                 self.note_expiring(&[name, value], expires_at_ms);
@@ -113,6 +116,23 @@ impl Exporter<'_> {
         self.note(&[&next]);
         self.write("ARSEEK", &[&next]);
         Ok(())
+    }
+
+    /// Returns the expiry time of each element: -2 for one that is gone, and -1 for one without a
+    /// TTL.
+    async fn expiry_times(
+        &self,
+        access: TtlAccess,
+        [command, keyword]: [&str; 2],
+        names: impl ExactSizeIterator<Item = &Bytes>,
+    ) -> Result<Vec<i64>> {
+        if access != TtlAccess::Readable || names.len() == 0 {
+            return Ok(vec![-1; names.len()]);
+        }
+        let count = text(names.len());
+        let mut args = vec![keyword.as_bytes(), &count];
+        args.extend(names.map(|name| &name[..]));
+        self.call(command, &args).await
     }
 
     /// Returns the next page of a scan, or `None` after the last one.

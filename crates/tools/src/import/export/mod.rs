@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use super::is_refusal;
 use super::payloads::{Room, Spool, TransferError};
 
-/// Hash fields that expire within this time may be gone before they are verified.
+/// Elements that expire within this time may be gone before they are verified.
 pub(super) const EXPIRY_MARGIN_MS: u64 = 60_000;
 /// The approximate size of a page.
 const PAGE_BYTES: u64 = 256 << 10;
@@ -47,13 +47,24 @@ pub(super) struct Export {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ExportDigest {
     all: u128,
-    /// Omits the hash fields that expire by the cutoff.
+    /// Omits the elements that expire by the cutoff.
     pub(super) lasting: u128,
 }
 
-/// Whether the expiry times of hash fields can be read.
+/// Whether the expiry times of hash fields and set members can be read.
+#[derive(Clone, Copy)]
+pub(super) struct ElementTtls {
+    pub(super) fields: TtlAccess,
+    pub(super) members: TtlAccess,
+}
+
+impl ElementTtls {
+    pub(super) const READABLE: Self =
+        Self { fields: TtlAccess::Readable, members: TtlAccess::Readable };
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FieldTtls {
+pub(super) enum TtlAccess {
     Readable,
     /// The server has no such feature.
     Unsupported,
@@ -77,20 +88,20 @@ type Result<T> = std::result::Result<T, ExportError>;
 pub(super) async fn export(
     client: &Client,
     key: &[u8],
-    field_ttls: FieldTtls,
+    element_ttls: ElementTtls,
     room: &Room,
 ) -> Result<Option<Export>> {
-    run(client, key, field_ttls, unix_ms() + EXPIRY_MARGIN_MS, Some(room)).await
+    run(client, key, element_ttls, unix_ms() + EXPIRY_MARGIN_MS, Some(room)).await
 }
 
 /// Returns the digest of [`export`], or `None` if the key is missing or cannot be exported.
 pub(super) async fn digest(
     client: &Client,
     key: &[u8],
-    field_ttls: FieldTtls,
+    element_ttls: ElementTtls,
     cutoff_ms: u64,
 ) -> Result<Option<ExportDigest>> {
-    match run(client, key, field_ttls, cutoff_ms, None).await {
+    match run(client, key, element_ttls, cutoff_ms, None).await {
         Err(ExportError::Refused(_) | ExportError::Replaced) => Ok(None),
         result => Ok(result?.map(|export| export.digest)),
     }
@@ -105,7 +116,7 @@ pub(super) async fn is_plain(client: &Client, key: &[u8]) -> bool {
 async fn run(
     client: &Client,
     key: &[u8],
-    field_ttls: FieldTtls,
+    element_ttls: ElementTtls,
     cutoff_ms: u64,
     room: Option<&Room>,
 ) -> Result<Option<Export>> {
@@ -116,7 +127,7 @@ async fn run(
             client,
             key,
             room,
-            field_ttls,
+            element_ttls,
             writer: PartWriter::for_key(key),
             pending: Vec::new(),
             page_len: PAGE_LENS.0,
@@ -146,7 +157,7 @@ struct Exporter<'a> {
     key: &'a [u8],
     /// `None` if only the digest is needed.
     room: Option<&'a Room>,
-    field_ttls: FieldTtls,
+    element_ttls: ElementTtls,
     writer: PartWriter,
     /// The commands of the current page that precede those of `writer`.
     pending: Vec<u8>,
