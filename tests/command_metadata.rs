@@ -9,7 +9,9 @@ type Row = BTreeMap<&'static str, &'static str>;
 
 /// Commands that Valkey does not have, each with the server that introduced it.
 const NOT_IN_VALKEY: &[(&str, &str)] = &[
+    ("bitrangeintarray", "Redis 8.12"),
     ("blmovem", "Redis 8.10"),
+    ("bzmove", "Redis 8.12"),
     ("client|trace", "Tsubame"),
     ("cluster|consistency", "Tsubame"),
     ("cluster|members", "Tsubame"),
@@ -43,6 +45,8 @@ const NOT_IN_VALKEY: &[(&str, &str)] = &[
     ("xdelex", "Redis 8.2"),
     ("xidmprecord", "Redis 8.6"),
     ("xnack", "Redis 8.8"),
+    ("zmove", "Redis 8.12"),
+    ("zmovemember", "Redis 8.12"),
 ];
 
 fn reference_table() -> BTreeMap<String, Row> {

@@ -18,7 +18,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 #[path = "it/support/mod.rs"]
 mod support;
 
-use support::{AS_VALKEY, Server, TEST_TIMEOUT};
+use support::{AS_VALKEY, DEMOTE_ALL, Server, TEST_TIMEOUT};
 use tsubame::commands::value_types;
 
 /// `identity` has the options that select it; none are needed for Redis.
@@ -196,6 +196,14 @@ fn replay(transcript: &str, identity: &[&str]) {
     }
 }
 
+/// Replays a transcript as it is, with cold values, and with commands that are often offloaded.
+fn replay_on_all_paths(transcript: &str) {
+    replay(transcript, &[]);
+    replay(transcript, DEMOTE_ALL);
+    let with_faults = format!("DEBUG FAULT-INJECTION 50\n  +OK\n{transcript}");
+    replay(&with_faults, &["--enable-debug-command", "yes"]);
+}
+
 /// Replays a file in `transcripts/`, or records it if `TSUBAME_BLESS` is set.
 fn check_recorded(file: &str) {
     let path = format!("{}/tests/transcripts/{file}", env!("CARGO_MANIFEST_DIR"));
@@ -318,6 +326,12 @@ fn redis_only_commands_match_redis() {
 #[test]
 fn newer_redis_commands_match_their_documentation() {
     replay(include_str!("transcripts/redis-later.txt"), &[]);
+}
+
+#[test]
+fn newer_sorted_set_and_bitmap_commands_match_their_documentation() {
+    replay_on_all_paths(include_str!("transcripts/sorted-set-later.txt"));
+    replay_on_all_paths(include_str!("transcripts/bitmap-later.txt"));
 }
 
 #[test]

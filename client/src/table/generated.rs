@@ -69,12 +69,14 @@ pub(crate) mod commands {
     pub(crate) static BITFIELD_RO: CommandInfo = CommandInfo { name: "BITFIELD_RO", encoded: b"$11\r\nBITFIELD_RO\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITOP: CommandInfo = CommandInfo { name: "BITOP", encoded: b"$5\r\nBITOP\r\n", words: 1, arity: -4, keys: range(2, -1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITPOS: CommandInfo = CommandInfo { name: "BITPOS", encoded: b"$6\r\nBITPOS\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BITRANGEINTARRAY: CommandInfo = CommandInfo { name: "BITRANGEINTARRAY", encoded: b"$16\r\nBITRANGEINTARRAY\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLMOVE: CommandInfo = CommandInfo { name: "BLMOVE", encoded: b"$6\r\nBLMOVE\r\n", words: 1, arity: 6, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLMOVEM: CommandInfo = CommandInfo { name: "BLMOVEM", encoded: b"$7\r\nBLMOVEM\r\n", words: 1, arity: -6, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLMPOP: CommandInfo = CommandInfo { name: "BLMPOP", encoded: b"$6\r\nBLMPOP\r\n", words: 1, arity: -5, keys: counted(2, 1, 0), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLPOP: CommandInfo = CommandInfo { name: "BLPOP", encoded: b"$5\r\nBLPOP\r\n", words: 1, arity: -3, keys: range(1, -2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BRPOP: CommandInfo = CommandInfo { name: "BRPOP", encoded: b"$5\r\nBRPOP\r\n", words: 1, arity: -3, keys: range(1, -2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BRPOPLPUSH: CommandInfo = CommandInfo { name: "BRPOPLPUSH", encoded: b"$10\r\nBRPOPLPUSH\r\n", words: 1, arity: 4, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BZMOVE: CommandInfo = CommandInfo { name: "BZMOVE", encoded: b"$6\r\nBZMOVE\r\n", words: 1, arity: -5, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BZMPOP: CommandInfo = CommandInfo { name: "BZMPOP", encoded: b"$6\r\nBZMPOP\r\n", words: 1, arity: -5, keys: counted(2, 1, 0), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BZPOPMAX: CommandInfo = CommandInfo { name: "BZPOPMAX", encoded: b"$8\r\nBZPOPMAX\r\n", words: 1, arity: -3, keys: range(1, -2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BZPOPMIN: CommandInfo = CommandInfo { name: "BZPOPMIN", encoded: b"$8\r\nBZPOPMIN\r\n", words: 1, arity: -3, keys: range(1, -2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -594,6 +596,8 @@ pub(crate) mod commands {
     pub(crate) static ZINTERCARD: CommandInfo = CommandInfo { name: "ZINTERCARD", encoded: b"$10\r\nZINTERCARD\r\n", words: 1, arity: -3, keys: counted(1, 1, 0), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ZINTERSTORE: CommandInfo = CommandInfo { name: "ZINTERSTORE", encoded: b"$11\r\nZINTERSTORE\r\n", words: 1, arity: -4, keys: counted(2, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ZLEXCOUNT: CommandInfo = CommandInfo { name: "ZLEXCOUNT", encoded: b"$9\r\nZLEXCOUNT\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ZMOVE: CommandInfo = CommandInfo { name: "ZMOVE", encoded: b"$5\r\nZMOVE\r\n", words: 1, arity: -4, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ZMOVEMEMBER: CommandInfo = CommandInfo { name: "ZMOVEMEMBER", encoded: b"$11\r\nZMOVEMEMBER\r\n", words: 1, arity: -6, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ZMPOP: CommandInfo = CommandInfo { name: "ZMPOP", encoded: b"$5\r\nZMPOP\r\n", words: 1, arity: -4, keys: counted(1, 1, 0), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ZMSCORE: CommandInfo = CommandInfo { name: "ZMSCORE", encoded: b"$7\r\nZMSCORE\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ZPOPMAX: CommandInfo = CommandInfo { name: "ZPOPMAX", encoded: b"$7\r\nZPOPMAX\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -674,12 +678,14 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::BITFIELD_RO,
     &commands::BITOP,
     &commands::BITPOS,
+    &commands::BITRANGEINTARRAY,
     &commands::BLMOVE,
     &commands::BLMOVEM,
     &commands::BLMPOP,
     &commands::BLPOP,
     &commands::BRPOP,
     &commands::BRPOPLPUSH,
+    &commands::BZMOVE,
     &commands::BZMPOP,
     &commands::BZPOPMAX,
     &commands::BZPOPMIN,
@@ -1199,6 +1205,8 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::ZINTERCARD,
     &commands::ZINTERSTORE,
     &commands::ZLEXCOUNT,
+    &commands::ZMOVE,
+    &commands::ZMOVEMEMBER,
     &commands::ZMPOP,
     &commands::ZMSCORE,
     &commands::ZPOPMAX,

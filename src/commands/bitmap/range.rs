@@ -1,4 +1,4 @@
-//! Commands that scan a range of bits: `BITCOUNT` and `BITPOS`.
+//! Commands that scan a range of bits: `BITCOUNT`, `BITPOS` and `BITRANGEINTARRAY`.
 
 use std::ops::Range;
 
@@ -43,23 +43,40 @@ static BITPOS: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
+static BITRANGEINTARRAY: CommandSpec = CommandSpec {
+    name: "bitrangeintarray",
+    summary: "Returns the offsets of the 1 or 0 bits in a range of a string.",
+    since: "8.12.0",
+    complexity: "O(N)",
+    group: Group::Bitmap,
+    arity: Arity::AtLeast(4),
+    flags: Flags::READONLY,
+    acl: Acl::BITMAP,
+    keys: &[KeySpec::at(1).read_only()],
+    args: &[
+        Arg::key("key"),
+        Arg::integer("start"),
+        Arg::integer("end"),
+        UNIT,
+        Arg::integer("limit").token("LIMIT").optional(),
+        Arg::pure_token("zeros", "ZEROS").optional(),
+    ],
+    run: Run::OnShard(bitrangeintarray),
+    ..CommandSpec::DEFAULT
+};
+
+/// The number of bits that a search scans before it considers its cost.
+const PROBE_BITS: u64 = (PROBE_STEPS * BYTES_PER_STEP * 8) as u64;
+
+const UNIT: Arg =
+    Arg::one_of("unit", &[Arg::pure_token("byte", "BYTE"), Arg::pure_token("bit", "BIT")])
+        .optional();
+
 const RANGE: Arg = Arg::block(
     "range",
     &[
         Arg::integer("start"),
-        Arg::block(
-            "end-unit-block",
-            &[
-                Arg::integer("end"),
-                Arg::one_of(
-                    "unit",
-                    &[Arg::pure_token("byte", "BYTE"), Arg::pure_token("bit", "BIT")],
-                )
-                .optional()
-                .since("7.0.0"),
-            ],
-        )
-        .optional(),
+        Arg::block("end-unit-block", &[Arg::integer("end"), UNIT.since("7.0.0")]).optional(),
     ],
 )
 .optional();
@@ -87,6 +104,12 @@ impl RangeArgs {
         };
         let end = if args.len() < 2 { None } else { Some(int_arg(args, 1)?) };
         Ok(Self { start, end, unit_bits })
+    }
+
+    /// A reversed range is empty even if both ends are before the string and would be clamped to
+    /// its start. This does not apply to `BITPOS`.
+    fn is_backwards(self) -> bool {
+        self.start < 0 && self.end.is_some_and(|end| end < self.start)
     }
 
     /// Returns the selected bit range in a string of `len` bytes.
@@ -119,11 +142,7 @@ fn bitcount(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         value.map_or(0, |value| scan_cost(&range_args.to_bit_range(value.len()))),
         cx.can_offload,
     )?;
-    // A reversed range is empty even if both ends are before the string and would be clamped to its
-    // start.
-    let is_backwards =
-        range_args.start < 0 && range_args.end.is_some_and(|end| end < range_args.start);
-    let count = value.filter(|_| !is_backwards).map_or(0, |value| {
+    let count = value.filter(|_| !range_args.is_backwards()).map_or(0, |value| {
         value.with(|bytes| bits::count(bytes, range_args.to_bit_range(bytes.len())))
     });
     cx.reply.int(count as i64);
@@ -144,7 +163,7 @@ fn bitpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     let range = range_args.to_bit_range(value.len());
-    let prefix_end = range.end.min(range.start + (PROBE_STEPS * BYTES_PER_STEP * 8) as u64);
+    let prefix_end = range.end.min(range.start + PROBE_BITS);
     let find = |range| value.with(|bytes| bits::find(bytes, range, target_bit));
     let mut found = find(range.start..prefix_end);
     if found.is_none() {
@@ -157,4 +176,52 @@ fn bitpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) static COMMANDS: &[&CommandSpec] = &[&BITCOUNT, &BITPOS];
+fn bitrangeintarray(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let mut range_args = RangeArgs::parse(&args.first(4).from(2))?;
+    let (mut limit, mut target_bit, mut index) = (usize::MAX, true, 4);
+    while index < args.len() {
+        match args.at(index).to_ascii_lowercase().as_slice() {
+            b"byte" => range_args.unit_bits = 8,
+            b"bit" => range_args.unit_bits = 1,
+            b"zeros" => target_bit = false,
+            b"limit" if index + 1 < args.len() => {
+                index += 1;
+                limit = int_arg(args, index)?.try_into().map_err(|_| CommandError::NotPositive)?;
+            }
+            _ => return Err(CommandError::Syntax),
+        }
+        index += 1;
+    }
+    // The reply can be a hundred times as large as the string.
+    let len_max = cx.random_reply_len_max(0)?;
+    let key = cx.ks.key(args.at(1));
+    let value = cx.ks.read_string(&key)?.filter(|_| limit > 0 && !range_args.is_backwards());
+    let Some(value) = value else {
+        cx.reply.array(0);
+        return Ok(());
+    };
+    let Range { start, mut end } = range_args.to_bit_range(value.len());
+    let (header, mut at, mut count) = (cx.reply.defer_len(), start, 0);
+    while at < end {
+        // The cost depends on the density of the bits, so it is known only during the scan.
+        offload_if_expensive(count + scan_cost(&(start..at)), cx.can_offload)?;
+        let probe_end = end.min(at + PROBE_BITS);
+        let Some(bit) = value.with(|bytes| bits::find(bytes, at..probe_end, target_bit)) else {
+            at = probe_end;
+            continue;
+        };
+        cx.reply.int(bit as i64);
+        if cx.reply.len() > len_max {
+            return Err(CommandError::err("the reply is too large, use LIMIT"));
+        }
+        (at, count) = (bit + 1, count + 1);
+        if count == limit {
+            // Complete the byte, so that the next page can start at the following one.
+            end = at.next_multiple_of(range_args.unit_bits as u64);
+        }
+    }
+    cx.reply.end_array(header, count);
+    Ok(())
+}
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&BITCOUNT, &BITPOS, &BITRANGEINTARRAY];

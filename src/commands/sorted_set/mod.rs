@@ -2,6 +2,7 @@
 
 mod add;
 mod combine;
+mod move_members;
 mod pop;
 mod random;
 mod range;
@@ -22,6 +23,7 @@ use super::{CommandError, CommandSpec, Cx};
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     add::COMMANDS,
     combine::COMMANDS,
+    move_members::COMMANDS,
     pop::COMMANDS,
     random::COMMANDS,
     range::COMMANDS,

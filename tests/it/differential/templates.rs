@@ -745,7 +745,12 @@ pub(crate) static METADATA: &[Template] = &[
     with_rule(Rule::CommandTable, 3, "COMMAND INFO #name #name nosuch"),
     with_rule(Rule::CommandTable, 6, "COMMAND DOCS #name"),
     exact(1, "COMMAND LIST FILTERBY ( NOSUCH x | ACLCAT nosuch | PATTERN | MODULE nosuch )"),
-    with_rule(Rule::Multiset, 1, "COMMAND LIST FILTERBY PATTERN ( hget* | z* | l?op | set )"),
+    // Valkey lacks ZMOVE and ZMOVEMEMBER.
+    with_rule(
+        Rule::Multiset,
+        1,
+        "COMMAND LIST FILTERBY PATTERN ( hget* | z[^m]* | zm[^o]* | l?op | set )",
+    ),
     exact(
         2,
         "COMMAND GETKEYS ( EVAL x | EVALSHA_RO x | LMPOP | SINTERCARD | ZUNION ) ( 0 | 1 | 2 | -1 | abc ) $k $k",

@@ -106,6 +106,33 @@ fn random_and_blocking_commands_propagate_deterministically() {
 }
 
 #[test]
+fn sorted_set_moves_propagate_as_zrem_and_zadd() {
+    let [first, second] = ["x", "y"].map(|letter| letter.repeat(300_000));
+    let add_long = format!("ZADD long 1 {first} 2 {second}");
+    let in_batches = format!(
+        "MULTI; ZREM long {first}; ZADD b 1 {first}; ZREM long {second}; ZADD b 2 {second}; EXEC"
+    );
+    assert_propagation(
+        &[],
+        &[
+            ("ZADD a 0.1 p inf q", "ZADD a 0.1 p inf q"),
+            ("ZMOVE a b MAX COUNT 5", "MULTI; ZREM a q p; ZADD b inf q 0.1 p; EXEC"),
+            ("ZMOVE a b MAX", ""),
+            ("waits: BZMOVE c d MIN 0", ""),
+            ("waits: BZMOVE a c MIN 0", ""),
+            (
+                "ZMOVEMEMBER b a MEMBERS 2 p no",
+                "MULTI; ZREM b p; ZADD a 0.1 p; EXEC; MULTI; ZREM a p; ZADD c 0.1 p; EXEC; \
+                 MULTI; ZREM c p; ZADD d 0.1 p; EXEC",
+            ),
+            ("served", ""),
+            (&add_long, &add_long),
+            ("ZMOVE long b BYSCORE 1 2", &in_batches),
+        ],
+    );
+}
+
+#[test]
 fn lazy_expiry_is_propagated_before_the_command() {
     const SET_EXPIRED: &str = "MSETEX 2 a 1 b 1 PXAT 1";
     assert_propagation(

@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | `list:N`, `set:N` | ids of single-command writes; LMOVEM moves them between the lists |
 //! | `hash:N` | ids as fields; the value is the field's expiry time, or -1 |
-//! | `zset:N` | ids as members, each with itself as the score |
+//! | `zset:N` | ids as members, each with itself as the score; ZMOVE moves them between the sets |
 //! | `json` | ids in the array `list`, and as members of the object `map` |
 //! | `array` | ids at consecutive indexes |
 //! | `vectors` | ids as elements, each with itself as the attribute; element 0 comes and goes |
@@ -193,6 +193,7 @@ impl<'a> Workload<'a> {
             15 if has(Feature::Streams) => self.consume_stream(group),
             16 if has(Feature::Hashes) && has(Feature::Expiry) => self.set_brief_field(group),
             17 => self.write_pipeline(group),
+            18 if has(Feature::SortedSets) && self.rng.random() => self.move_members(group),
             18 if has(Feature::ListMoves) => self.move_list_elements(group),
             19 if has(Feature::Streams) && has(Feature::StreamIds) => {
                 let stream = self.plan.key(group, "stream");
@@ -448,6 +449,24 @@ impl<'a> Workload<'a> {
         };
         let options = command![selector, self.rng.random_range(1..12), order];
         self.send(group, &[[head, options].concat()]);
+    }
+
+    /// Moves ids between sorted sets.
+    fn move_members(&mut self, group: usize) {
+        let [source, target] = [(); 2].map(|()| self.any_key(group, "zset", SORTED_SETS));
+        let (count, recent) = (self.rng.random_range(1..200), new_id().saturating_sub(100));
+        let command = match self.rng.random_range(0..4) {
+            0 => command!["ZMOVE", source, target, "BYSCORE", recent, "+inf"],
+            1 => {
+                let ids = (recent..recent + count).map(|id| id.to_string()).collect();
+                [command!["ZMOVEMEMBER", source, target, "NX", "MEMBERS", count], ids].concat()
+            }
+            2 if self.plan.has(Feature::Blocking) => {
+                command!["BZMOVE", source, target, "MAX", 0.01, "COUNT", count]
+            }
+            _ => command!["ZMOVE", source, target, "MIN", "COUNT", count],
+        };
+        self.send(group, &[command]);
     }
 
     fn fill_cache(&mut self, group: usize) {
