@@ -168,7 +168,7 @@ impl Session {
                 reply = reply.replace(&format!(", \"{name}\""), "");
             }
         }
-        self.is_in_multi = line == "MULTI" || self.is_in_multi && line != "EXEC";
+        self.is_in_multi = line == "MULTI" || self.is_in_multi && !line.starts_with("EXEC");
         if self.is_in_multi {
             return (reply, Vec::new());
         }
@@ -332,6 +332,11 @@ fn newer_redis_commands_match_their_documentation() {
 fn newer_sorted_set_and_bitmap_commands_match_their_documentation() {
     replay_on_all_paths(include_str!("transcripts/sorted-set-later.txt"));
     replay_on_all_paths(include_str!("transcripts/bitmap-later.txt"));
+}
+
+#[test]
+fn newer_valkey_options_match_their_documentation() {
+    replay_on_all_paths(include_str!("transcripts/valkey-later.txt"));
 }
 
 #[test]

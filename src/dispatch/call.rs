@@ -130,10 +130,19 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Returns the database of the command. The conditions of `EXEC` precede a queued `SELECT`.
+    pub(super) fn db(&self) -> u16 {
+        if matches!(self.command.spec.run, Run::Exec) {
+            self.client.db
+        } else {
+            self.client.next_db()
+        }
+    }
+
     /// Returns this command and those of [`Call::queue`], each with the database that it runs in.
     pub(super) fn commands(&self) -> impl Iterator<Item = (u16, &'static Command, Args<'_>)> {
         let queue = self.queue().iter().map(|it| (it.db, it.command, it.args.view()));
-        std::iter::once((self.client.next_db(), self.command, *self.args)).chain(queue)
+        std::iter::once((self.db(), self.command, *self.args)).chain(queue)
     }
 
     /// Returns the declared keys of [`Call::commands`].
@@ -263,7 +272,9 @@ impl<'a> Call<'a> {
             _ => command.flags.intersects(Flags::READONLY | Flags::WRITE),
         };
         let offset = match command.spec.run {
-            Run::OnShard(_) => hashes().map(|it| durable.required_for_key(it)).max().unwrap_or(0),
+            Run::OnShard(_) | Run::Exec if !reveals_any_key => {
+                hashes().map(|it| durable.required_for_key(it)).max().unwrap_or(0)
+            }
             _ if reveals_any_key || self.waits_for_earlier_writes() => {
                 server.offset_of_all_writes()
             }
@@ -353,9 +364,15 @@ impl<'a> Call<'a> {
 }
 
 /// Returns the flags of a command for these arguments. The flags that a script declares override
-/// those of `EVAL` or `FCALL`.
+/// those of `EVAL` or `FCALL`. An `EXEC` with conditions reads data.
 pub(super) fn effective_flags(server: &Server, command: &Command, args: &Args<'_>) -> Flags {
-    let Run::Script { declared, .. } = command.spec.run else { return command.flags };
+    let declared = match command.spec.run {
+        Run::Script { declared, .. } => declared,
+        Run::Exec if args.len() > 1 => {
+            return command.flags.difference(Flags::LOADING | Flags::STALE) | Flags::READONLY;
+        }
+        _ => return command.flags,
+    };
     let Some(script) = declared(&server.scripting, args) else { return command.flags };
     let mut flags = command.flags.difference(Flags::MAY_REPLICATE);
     flags.set(Flags::STALE, script.allow_stale);

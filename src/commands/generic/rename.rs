@@ -8,7 +8,7 @@ use crate::commands::cost::{copy_steps, offload_if_expensive};
 use crate::commands::time_series::RenamedLinks;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    ReadsValues, Run, db_arg,
+    ReadsValues, Run, When, db_arg,
 };
 
 static RENAME: CommandSpec = CommandSpec {
@@ -79,6 +79,7 @@ static MOVE: CommandSpec = CommandSpec {
     flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE))],
+    exceeds_arity: When::If(|args| args.len() == 4 && args.is(3, "replace")),
     find_databases: Some(|_| smallvec![2]),
     args: &[Arg::key("key"), Arg::integer("db")],
     reads_values: ReadsValues::Never,
@@ -186,8 +187,11 @@ fn move_key(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(same_object_error());
     }
     let key = cx.ks.key(args.at(1));
-    let moved = cx.ks.touch(&key).is_some() && cx.ks.with_db(db).touch(&key).is_none();
-    if moved {
+    let replace = args.len() == 4;
+    let moved = cx.ks.touch(&key).is_some() && (replace || cx.ks.with_db(db).touch(&key).is_none());
+    if moved && replace {
+        replace_in_db(cx, &key, db);
+    } else if moved {
         move_to_db(cx, &key, db);
     }
     cx.reply.int(i64::from(moved));
@@ -198,6 +202,21 @@ fn move_to_db(cx: &mut Cx<'_>, key: &Key<'_>, db: u16) {
     cx.ks.move_entry(key, db, key);
     cx.ks.changed(key, NotifyClass::GENERIC, "move_from", 0);
     cx.ks.with_db(db).changed(key, NotifyClass::GENERIC, "move_to", 1);
+}
+
+/// `REPLACE` is from Valkey 9.2, so it is propagated as a deletion and a plain `MOVE`.
+fn replace_in_db(cx: &mut Cx<'_>, key: &Key<'_>, db: u16) {
+    let mut target = cx.ks.with_db(db);
+    let old_kind = target.peek(key).map(KeyRef::kind);
+    target.before_document_write(db, key, None);
+    if target.remove_silently(key) {
+        target.propagate_as_delete(key);
+    }
+    move_to_db(cx, key, db);
+    cx.ks.propagate_as(|cmd| cmd.arg("MOVE").arg(key.bytes).number(db));
+    if let Some(old_kind) = old_kind {
+        cx.ks.with_db(db).notify_overwritten(key, old_kind);
+    }
 }
 
 fn checked_db(cx: &Cx<'_>, number: i64) -> Result<u16, CommandError> {

@@ -7,7 +7,7 @@ use tsubame_types::set::Set;
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, ReadsValues,
-    Run,
+    Run, When,
 };
 
 static SADD: CommandSpec = CommandSpec {
@@ -69,6 +69,7 @@ static SISMEMBER: CommandSpec = CommandSpec {
     acl: Acl::SET,
     keys: &[KeySpec::at(1).with(KeyFlags::RO)],
     args: &[Arg::key("key"), Arg::string("member")],
+    exceeds_arity: When::If(|args| args.len() == 4 && args.is(3, "xx")),
     run: Run::OnShard(sismember),
     ..CommandSpec::DEFAULT
 };
@@ -158,8 +159,9 @@ fn scard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn sismember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let found = cx.ks.read::<Set>(&key)?.is_some_and(|set| set.contains(args.at(2)));
-    cx.reply.int(i64::from(found));
+    let found = cx.ks.read::<Set>(&key)?.map(|set| set.contains(args.at(2)));
+    // `XX` distinguishes a missing key.
+    cx.reply.int(found.map_or_else(|| -i64::from(args.len() == 4), i64::from));
     Ok(())
 }
 

@@ -226,7 +226,7 @@ enum Bounds<'a> {
     Lex(LexBound<'a>, LexBound<'a>),
 }
 
-/// `min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
+/// `min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES] [XX]`.
 struct RangeQuery<'a> {
     bounds: Bounds<'a>,
     reverse: bool,
@@ -234,6 +234,8 @@ struct RangeQuery<'a> {
     /// The LIMIT count. Negative means unlimited.
     count: i64,
     with_scores: bool,
+    /// XX, from Valkey 9.2: the reply for a missing key is null.
+    requires_key: bool,
 }
 
 impl<'a> RangeQuery<'a> {
@@ -248,7 +250,7 @@ impl<'a> RangeQuery<'a> {
         is_store: bool,
     ) -> Result<Self, CommandError> {
         let (mut kind, mut reverse) = (fixed_kind, fixed_reverse);
-        let (mut offset, mut count, mut with_scores) = (0, -1, false);
+        let (mut offset, mut count, mut with_scores, mut requires_key) = (0, -1, false, false);
         let mut index = source_at + 3;
         while index < args.len() {
             if !is_store && args.is(index, "withscores") {
@@ -263,6 +265,8 @@ impl<'a> RangeQuery<'a> {
                 kind = Some(RangeKind::Lex);
             } else if kind.is_none() && args.is(index, "byscore") {
                 kind = Some(RangeKind::Score);
+            } else if !is_store && args.is(index, "xx") {
+                requires_key = true;
             } else {
                 return Err(CommandError::Syntax);
             }
@@ -300,7 +304,7 @@ impl<'a> RangeQuery<'a> {
                 Bounds::Lex(min, max)
             }
         };
-        Ok(Self { bounds, reverse, offset, count, with_scores })
+        Ok(Self { bounds, reverse, offset, count, with_scores, requires_key })
     }
 
     /// Returns the ascending range of ranks that the query selects in `set`.
@@ -354,7 +358,11 @@ fn reply_range(
     let query = RangeQuery::parse(cx, args, 1, kind, reverse, false)?;
     let key = cx.ks.key(args.at(1));
     let Some(set) = cx.ks.read::<Zset>(&key)? else {
-        cx.reply.array(0);
+        if query.requires_key {
+            cx.reply.null_array();
+        } else {
+            cx.reply.array(0);
+        }
         return Ok(());
     };
     let ranks = query.ranks(set);

@@ -44,6 +44,8 @@ static INCREX: CommandSpec = CommandSpec {
         )
         .optional(),
         Arg::pure_token("enx", "ENX").optional(),
+        Arg::one_of("condition", &[Arg::pure_token("nx", "NX"), Arg::pure_token("xx", "XX")])
+            .optional(),
     ],
     run: Run::OnShard(increx),
     ..CommandSpec::DEFAULT
@@ -83,6 +85,8 @@ struct IncrexOptions<'a> {
     expiry: Expiry,
     /// ENX: keep an existing expiry.
     keeps_expiry: bool,
+    /// From Valkey 9.2: whether the key must exist (XX) or must not (NX).
+    must_exist: Option<bool>,
 }
 
 impl<'a> IncrexOptions<'a> {
@@ -94,6 +98,7 @@ impl<'a> IncrexOptions<'a> {
             saturates: false,
             expiry: Expiry::Unspecified,
             keeps_expiry: false,
+            must_exist: None,
         };
         let mut index = 2;
         while index < args.len() {
@@ -117,6 +122,8 @@ impl<'a> IncrexOptions<'a> {
                 b"ubound" => (options.upper_bound.replace(operand()?).is_none(), 2),
                 b"saturate" => (!std::mem::replace(&mut options.saturates, true), 1),
                 b"enx" => (!std::mem::replace(&mut options.keeps_expiry, true), 1),
+                b"nx" => (options.must_exist.replace(false).is_none(), 1),
+                b"xx" => (options.must_exist.replace(true).is_none(), 1),
                 _ => (false, 0),
             };
             if !is_new {
@@ -168,7 +175,9 @@ fn add_int(
     }
     let expiry = options.resolve_expiry(cx, args)?;
     let key = &cx.ks.key(args.at(1));
-    let old = match cx.ks.touch_string(key)? {
+    let found = cx.ks.touch_string(key)?;
+    let is_skipped = options.must_exist == Some(found.is_none());
+    let old = match found {
         None => 0,
         Some(StrRef::Int(old)) => old,
         Some(StrRef::Long(_)) => return Err(CommandError::NotInteger),
@@ -182,7 +191,7 @@ fn add_int(
         cx.reply.int(new);
         cx.reply.int(applied);
     };
-    if !is_within && !options.saturates {
+    if is_skipped || !is_within && !options.saturates {
         reply(old, 0);
         return Ok(());
     }
@@ -216,7 +225,9 @@ fn add_float(
     }
     let expiry = options.resolve_expiry(cx, args)?;
     let key = &cx.ks.key(args.at(1));
-    let old = match cx.ks.touch_string(key)? {
+    let found = cx.ks.touch_string(key)?;
+    let is_skipped = options.must_exist == Some(found.is_none());
+    let old = match found {
         None => LongDouble::from_int(0),
         Some(value) => value.with(LongDouble::parse).ok_or(CommandError::NotFloat)?,
     };
@@ -234,7 +245,7 @@ fn add_float(
         cx.reply.double_text(new.as_bytes());
         cx.reply.double_text(applied.to_text().as_bytes());
     };
-    if bounded.is_some() && !options.saturates {
+    if is_skipped || bounded.is_some() && !options.saturates {
         reply(&old.to_text(), LongDouble::from_int(0));
         return Ok(());
     }

@@ -8,7 +8,7 @@ use tsubame_storage::keyspace::Key;
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
-    ReadsValues, Run,
+    ReadsValues, Run, When, exec_conditions,
 };
 use crate::server::{Multi, WatchedKey};
 use crate::session::ClientFlags;
@@ -41,6 +41,9 @@ static EXEC: CommandSpec = CommandSpec {
     flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::SKIP_COMMANDLOG),
     acl: Acl::TRANSACTION,
     runs_in_multi: true,
+    exceeds_arity: When::If(exec_conditions::are_present),
+    find_keys: Some(exec_conditions::keys),
+    reads_values: ReadsValues::If(exec_conditions::read_values),
     run: Run::Exec,
     ..CommandSpec::DEFAULT
 };

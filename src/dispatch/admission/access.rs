@@ -39,9 +39,9 @@ fn check_restricted_user(
     call: &mut Call<'_>,
     context: DenialContext,
 ) -> Result<(), PermissionDenied> {
+    let db = call.db();
     let Call { ref mut executor, ref client, command, args, .. } = *call;
     let user = client.user.as_ref().map_or_else(User::deny_all, |account| account.user().clone());
-    let db = client.next_db();
     let Err(denial) = executor.server.check_permission(&user, db, command, args, []) else {
         return Ok(());
     };

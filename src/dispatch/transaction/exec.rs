@@ -4,18 +4,20 @@ use std::sync::atomic::Ordering;
 
 use tsubame_acl::DenialContext;
 use tsubame_base::protocol::{Args, Reply};
-use tsubame_storage::keyspace::{Key, KeyHint, KeyId, prefetch_keys};
+use tsubame_storage::keyspace::{ExpiryPolicy, Key, KeyHint, KeyId, prefetch_keys};
 
 use super::Writes;
 use super::offload;
 use crate::dispatch::admission::access;
-use crate::dispatch::call::{Call, Origin, write_error};
+use crate::dispatch::call::{Call, Origin, apply_client_settings, write_error};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::locking::key_locks;
 use crate::dispatch::reporting::monitor;
 use crate::dispatch::tiering;
 use crate::dispatch::{admission, push_delivery};
-use crate::server::command::{Command, CommandError, CommandResult, Flags, Group, Run, Stop};
+use crate::server::command::{
+    Command, CommandError, CommandResult, Flags, Group, Run, Stop, exec_conditions,
+};
 use crate::server::{Client, QueuedCommand};
 use crate::session::ClientFlags;
 
@@ -64,7 +66,7 @@ fn plan<'a>(commands: impl Iterator<Item = &'a Command>, may_wait: bool) -> Plan
 /// Runs the client's transaction and writes its reply.
 #[inline(never)]
 pub(in crate::dispatch) fn exec(call: &mut Call<'_>) -> CommandResult {
-    let Call { executor, client, .. } = call;
+    let Call { executor, client, args, .. } = call;
     let Some(multi) = &client.multi else { return Err(CommandError::err("EXEC without MULTI")) };
     if multi.is_dirty {
         client.discard_transaction();
@@ -74,6 +76,11 @@ pub(in crate::dispatch) fn exec(call: &mut Call<'_>) -> CommandResult {
     let keys = multi.queue.iter().flat_map(|it| it.command.key_names(it.args.view()));
     let watched = client.watched.iter().map(|watched| Key::new(&watched.key));
     keys.chain(watched).for_each(|key| executor.keys.push(KeyHint::new(&key)));
+    if args.len() > 1 {
+        let keys = exec_conditions::keys(args)
+            .ok_or_else(|| Stop::reject(exec_conditions::SYNTAX_ERROR))?;
+        executor.keys.extend(keys.iter().map(|key| KeyHint::new(&Key::new(args.at(key.index)))));
+    }
     let is_tiered = executor.store().is_tiered();
     // Each command reads its own nodes, which would block the worker in a short transaction.
     let may_wait = executor.store().lock_table.has_waiters()
@@ -155,8 +162,8 @@ fn run_queue(call: &mut Call<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Runs the commands of an `EXEC` unless a watched key has changed, and ends the watches. The current
-/// keys, which include the watched ones, must be latched.
+/// Runs the commands of an `EXEC` unless a watched key has changed or a condition fails, and ends
+/// the watches. The current keys, which include those of both, must be latched.
 pub(super) fn run_unless_modified<'a>(
     call: &mut Call<'_>,
     commands: impl ExactSizeIterator<Item = NestedCommand<'a>> + Clone,
@@ -171,7 +178,7 @@ pub(super) fn run_unless_modified<'a>(
     }
     if is_watched_key_modified(call.executor, call.client) {
         Reply::new(call.out, call.client.resp).null_array();
-    } else {
+    } else if call.args.len() == 1 || check_conditions(call) {
         Reply::new(call.out, call.client.resp).array(commands.len());
         run_commands(call, commands)?;
     }
@@ -183,6 +190,28 @@ pub(super) fn run_unless_modified<'a>(
     }
     client.info.watched.store(0, Ordering::Relaxed);
     Ok(())
+}
+
+/// Returns `true` if the conditions of an `EXEC` hold. Otherwise writes its reply.
+#[inline(never)]
+fn check_conditions(call: &mut Call<'_>) -> bool {
+    let server = call.executor.server.clone();
+    let mut ks = call.executor.keyspace(call.client.db);
+    apply_client_settings(&mut ks, &server, call.client, call.origin);
+    if ks.expiry_policy == ExpiryPolicy::Delete {
+        // Only the commands of a transaction may add to its log record.
+        ks.expiry_policy = ExpiryPolicy::Hide;
+    }
+    match exec_conditions::hold(&mut ks, call.args) {
+        Ok(true) => return true,
+        Ok(false) => Reply::new(call.out, call.client.resp).null_array(),
+        Err(error) => {
+            let error = CommandError::ExecRejected(error.to_string());
+            write_error(call.executor, call.out, call.client, &error);
+            call.count_errors(1, 0);
+        }
+    }
+    false
 }
 
 fn run_commands<'a>(

@@ -134,20 +134,19 @@ impl Command {
         let db_args: Option<SmallVec<[DatabaseAccess; 2]>> =
             db_args.into_iter().map(number).collect();
         let mut uses = db_args.unwrap_or_default();
-        if self.uses_selected_db() {
+        if self.uses_selected_db(args) {
             uses.push(DatabaseAccess { number: db, arg_index: 0 });
         }
         uses
     }
 
-    fn uses_selected_db(&self) -> bool {
-        let has_keys = self.spec.keys.iter().any(|spec| !spec.flags.intersects(KeyFlags::NOT_KEY));
+    fn uses_selected_db(&self, args: &Args<'_>) -> bool {
+        let has_keys = self.spec.may_have_keys(args);
         let data_categories = Acl::KEYSPACE.union(Acl::READ).union(Acl::WRITE);
         // SWAPDB has no keys in the selected database and names its databases explicitly.
         let names_all_dbs = self.spec.find_databases.is_some() && !has_keys;
         !names_all_dbs
             && (has_keys
-                || self.spec.find_keys.is_some()
                 || self.spec.flags.intersects(Flags::READONLY)
                 || self.spec.acl_categories().intersects(data_categories))
     }

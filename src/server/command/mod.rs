@@ -4,6 +4,7 @@
 mod access;
 mod cx;
 mod error;
+pub mod exec_conditions;
 mod manual_cx;
 mod pending;
 mod shared;

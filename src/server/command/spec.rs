@@ -574,6 +574,9 @@ pub struct CommandSpec {
     pub complexity: &'static str,
     pub group: Group,
     pub arity: Arity,
+    /// The calls that exceed `arity` with the options of a newer server. `COMMAND` and the errors
+    /// for other surplus arguments stay those of the server's identity.
+    pub exceeds_arity: When,
     pub flags: Flags,
     pub acl: Acl,
     /// The categories that the command does not have, although its flags imply them.
@@ -646,6 +649,7 @@ impl CommandSpec {
         complexity: "O(1)",
         group: Group::Generic,
         arity: Arity::AtLeast(1),
+        exceeds_arity: When::Never,
         flags: Flags::empty(),
         acl: Acl::empty(),
         excluded_acl: Acl::empty(),
@@ -681,6 +685,18 @@ impl CommandSpec {
         run: Run::Container,
     };
 
+    /// Returns `true` if the command accepts this number of arguments.
+    #[inline]
+    pub fn accepts(&self, args: &Args<'_>) -> bool {
+        self.arity.accepts(args.len()) || self.exceeds_arity.applies_to(args)
+    }
+
+    /// Returns `true` if a call can have keys. Those of `EXEC` have no key spec.
+    pub fn may_have_keys(&self, args: &Args<'_>) -> bool {
+        self.keys.iter().any(|spec| !spec.flags.intersects(KeyFlags::NOT_KEY))
+            || self.find_keys.is_some() && self.exceeds_arity.applies_to(args)
+    }
+
     /// Returns the declared ACL categories and those implied by the flags.
     pub fn acl_categories(&self) -> Acl {
         let mut categories = self.acl;
@@ -709,7 +725,7 @@ impl CommandSpec {
             .keys
             .iter()
             .any(|spec| !is_simple(spec) || spec.flags.intersects(KeyFlags::INCOMPLETE))
-            || self.find_keys.is_some();
+            || self.find_keys.is_some() && !self.keys.is_empty();
         if has_movable_keys { self.flags.union(Flags::MOVABLE_KEYS) } else { self.flags }
     }
 

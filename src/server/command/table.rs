@@ -92,7 +92,7 @@ impl Command {
     /// Returns `true` if the command has a handler and accepts this number of arguments.
     #[inline]
     pub fn accepts(&self, args: &Args<'_>) -> bool {
-        self.spec.arity.accepts(args.len()) && !matches!(self.spec.run, Run::Container)
+        self.spec.accepts(args) && !matches!(self.spec.run, Run::Container)
     }
 
     /// Returns the container of a subcommand, and otherwise the command itself.

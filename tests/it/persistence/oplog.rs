@@ -133,6 +133,24 @@ fn sorted_set_moves_propagate_as_zrem_and_zadd() {
 }
 
 #[test]
+fn newer_valkey_options_are_not_propagated() {
+    assert_propagation(
+        &["--lazyfree-lazy-server-del", "no"],
+        &[
+            ("MOVE first 1 REPLACE", "MOVE first 1"),
+            ("INCREX first NX", "SET first 1 KEEPTTL"),
+            ("MOVE first 1 REPLACE", "MULTI; SELECT 1; DEL first; SELECT 0; MOVE first 1; EXEC"),
+            ("MOVE first 1 REPLACE", ""),
+            ("MSETEX 1 a 1 PXAT 1", "MSETEX 1 a 1 PXAT 1"),
+            ("MULTI", ""),
+            ("INCR b", ""),
+            ("INCR c", ""),
+            ("EXEC NX a", "MULTI; INCR b; INCR c; EXEC"),
+        ],
+    );
+}
+
+#[test]
 fn lazy_expiry_is_propagated_before_the_command() {
     const SET_EXPIRED: &str = "MSETEX 2 a 1 b 1 PXAT 1";
     assert_propagation(

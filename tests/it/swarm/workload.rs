@@ -413,8 +413,22 @@ impl<'a> Workload<'a> {
             commands.push(command!["INCRBY", to, id]);
         }
         commands.push(command!["INCR", count]);
-        let reply = self.transaction(group, commands);
+        let expected = if self.rng.random_bool(0.3) { self.read_count(group) } else { None };
+        let conditions = expected.map(|it| command!["IFEQ", count, it]).unwrap_or_default();
+        let mut reply = self.transaction_if(group, commands, conditions);
+        match (&reply, expected) {
+            (Some(Reply::NullArray), Some(_)) => reply = Some(Reply::Error("IFEQ".into())),
+            (Some(Reply::Array(replies)), Some(old)) => {
+                assert_eq!(replies.last(), Some(&Reply::Int(old + 1)), "{count} was not {old}");
+            }
+            _ => {}
+        }
         self.record(id, reply.as_ref());
+    }
+
+    fn read_count(&mut self, group: usize) -> Option<i64> {
+        let replies = self.send(group, &[command!["GET", self.plan.key(group, "count")]])?;
+        text(&replies[0]).parse().ok()
     }
 
     fn transfer_by_script(&mut self, group: usize) {
@@ -537,14 +551,23 @@ impl<'a> Workload<'a> {
     }
 
     /// Runs commands in MULTI and returns the reply of EXEC, or `None` if the connection failed.
-    fn transaction(&mut self, group: usize, mut commands: Vec<Command>) -> Option<Reply> {
+    fn transaction(&mut self, group: usize, commands: Vec<Command>) -> Option<Reply> {
+        self.transaction_if(group, commands, Vec::new())
+    }
+
+    fn transaction_if(
+        &mut self,
+        group: usize,
+        mut commands: Vec<Command>,
+        conditions: Vec<String>,
+    ) -> Option<Reply> {
         // MULTI is not pipelined: if it were refused, the commands would run one by one.
         let port = self.router.owner(group);
         let reply = self.send_via(port, group, &[command!["MULTI"]])?.pop()?;
         if matches!(reply, Reply::Error(_)) {
             return Some(reply);
         }
-        commands.push(command!["EXEC"]);
+        commands.push([command!["EXEC"], conditions].concat());
         self.send_via(port, group, &commands)?.pop()
     }
 

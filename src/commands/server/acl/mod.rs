@@ -292,7 +292,7 @@ fn dryrun(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let command = CommandTable::get().resolve(&call).ok_or_else(|| {
         CommandError::text(format!("Command '{}' not found", escape_arg(call.at(0))))
     })?;
-    if !command.spec.arity.accepts(call.len()) {
+    if !command.spec.accepts(&call) {
         return Err(CommandError::WrongArity(command.full_name.clone()));
     }
     match cx.server.check_permission(&user, cx.client.db, command, &call, []) {

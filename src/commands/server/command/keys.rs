@@ -3,9 +3,7 @@
 use tsubame_base::protocol::Args;
 
 use super::super::reply::write_flag_set;
-use crate::commands::{
-    CommandError, CommandResult, CommandTable, Cx, Flags, KeyFlags, KeyPositions,
-};
+use crate::commands::{CommandError, CommandResult, CommandTable, Cx, Flags, KeyPositions};
 
 pub(super) fn get_keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let call = args.from(2);
@@ -41,12 +39,10 @@ fn extract_keys(call: &Args<'_>) -> Result<KeyPositions, CommandError> {
             .find_subcommand(command, name)
             .ok_or(CommandError::err("Invalid command specified"))?;
     }
-    let mut keys = command.spec.keys.iter();
-    let has_no_keys = keys.all(|spec| spec.flags.intersects(KeyFlags::NOT_KEY));
-    if has_no_keys && command.spec.find_keys.is_none() {
+    if !command.spec.may_have_keys(call) {
         return Err(CommandError::err("The command has no key arguments"));
     }
-    if !command.spec.arity.accepts(call.len()) {
+    if !command.spec.accepts(call) {
         return Err(CommandError::err("Invalid number of arguments specified for command"));
     }
     match command.keys(call) {
