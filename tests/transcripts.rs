@@ -340,6 +340,11 @@ fn newer_valkey_options_match_their_documentation() {
 }
 
 #[test]
+fn newer_module_commands_match_their_documentation() {
+    replay_on_all_paths(include_str!("transcripts/modules-later.txt"));
+}
+
+#[test]
 fn default_identity_matches_redis() {
     check_recorded("identity.txt");
 }

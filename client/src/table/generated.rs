@@ -213,6 +213,7 @@ pub(crate) mod commands {
     pub(crate) static FT_AGGREGATE: CommandInfo = CommandInfo { name: "FT.AGGREGATE", encoded: b"$12\r\nFT.AGGREGATE\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_ALIASADD: CommandInfo = CommandInfo { name: "FT.ALIASADD", encoded: b"$11\r\nFT.ALIASADD\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_ALIASDEL: CommandInfo = CommandInfo { name: "FT.ALIASDEL", encoded: b"$11\r\nFT.ALIASDEL\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_ALIASLIST: CommandInfo = CommandInfo { name: "FT.ALIASLIST", encoded: b"$12\r\nFT.ALIASLIST\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_ALIASUPDATE: CommandInfo = CommandInfo { name: "FT.ALIASUPDATE", encoded: b"$14\r\nFT.ALIASUPDATE\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_ALTER: CommandInfo = CommandInfo { name: "FT.ALTER", encoded: b"$8\r\nFT.ALTER\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_CONFIG: CommandInfo = CommandInfo { name: "FT.CONFIG", encoded: b"$9\r\nFT.CONFIG\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -531,8 +532,12 @@ pub(crate) mod commands {
     pub(crate) static TS_MGET: CommandInfo = CommandInfo { name: "TS.MGET", encoded: b"$7\r\nTS.MGET\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_MRANGE: CommandInfo = CommandInfo { name: "TS.MRANGE", encoded: b"$9\r\nTS.MRANGE\r\n", words: 1, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_MREVRANGE: CommandInfo = CommandInfo { name: "TS.MREVRANGE", encoded: b"$12\r\nTS.MREVRANGE\r\n", words: 1, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_NRANGE: CommandInfo = CommandInfo { name: "TS.NRANGE", encoded: b"$9\r\nTS.NRANGE\r\n", words: 1, arity: -5, keys: counted(1, 1, 0), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_NREVRANGE: CommandInfo = CommandInfo { name: "TS.NREVRANGE", encoded: b"$12\r\nTS.NREVRANGE\r\n", words: 1, arity: -5, keys: counted(1, 1, 0), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_QUERYINDEX: CommandInfo = CommandInfo { name: "TS.QUERYINDEX", encoded: b"$13\r\nTS.QUERYINDEX\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_QUERYLABELS: CommandInfo = CommandInfo { name: "TS.QUERYLABELS", encoded: b"$14\r\nTS.QUERYLABELS\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_RANGE: CommandInfo = CommandInfo { name: "TS.RANGE", encoded: b"$8\r\nTS.RANGE\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_READ: CommandInfo = CommandInfo { name: "TS.READ", encoded: b"$7\r\nTS.READ\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_REVRANGE: CommandInfo = CommandInfo { name: "TS.REVRANGE", encoded: b"$11\r\nTS.REVRANGE\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_SHARDQUERY: CommandInfo = CommandInfo { name: "TS.SHARDQUERY", encoded: b"$13\r\nTS.SHARDQUERY\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TTL: CommandInfo = CommandInfo { name: "TTL", encoded: b"$3\r\nTTL\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -822,6 +827,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::FT_AGGREGATE,
     &commands::FT_ALIASADD,
     &commands::FT_ALIASDEL,
+    &commands::FT_ALIASLIST,
     &commands::FT_ALIASUPDATE,
     &commands::FT_ALTER,
     &commands::FT_CONFIG,
@@ -1140,8 +1146,12 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::TS_MGET,
     &commands::TS_MRANGE,
     &commands::TS_MREVRANGE,
+    &commands::TS_NRANGE,
+    &commands::TS_NREVRANGE,
     &commands::TS_QUERYINDEX,
+    &commands::TS_QUERYLABELS,
     &commands::TS_RANGE,
+    &commands::TS_READ,
     &commands::TS_REVRANGE,
     &commands::TS_SHARDQUERY,
     &commands::TTL,

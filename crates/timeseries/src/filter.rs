@@ -5,8 +5,8 @@ use tsubame_storage::keyspace::Labels;
 /// Each expression is tested on every candidate while all workers wait.
 const EXPRESSIONS_MAX: usize = 256;
 
-/// Conditions that a series must all satisfy.
-#[derive(Debug)]
+/// Conditions that a series must all satisfy. The default filter matches every series.
+#[derive(Debug, Default)]
 pub struct Filter<'a> {
     matchers: Vec<Matcher<'a>>,
 }

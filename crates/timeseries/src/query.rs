@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::{ControlFlow, RangeInclusive};
 
-use tsubame_types::node_tiering::{NodeError, NodeLoader};
+use tsubame_types::node_tiering::{NodeError, NodeLoader, ReadMode};
 
 use crate::Sample;
 use crate::aggregate::{Aggregator, Aggregators, Buckets, Deviations, Summary};
@@ -118,6 +118,27 @@ impl<'a> View<'a> {
         let samples: usize = samples.sum();
         let results = if reports_empty { results } else { results.min(samples) };
         results.saturating_mul(query.width()).saturating_add(samples / 8)
+    }
+
+    /// Returns `true` if the range of `query` has at least `count` samples. Never reads from tiered
+    /// storage: a cold chunk that is partly in the range counts with all its samples.
+    pub fn has_at_least(&self, query: &Query, count: usize) -> bool {
+        let (range, mut total) = (self.range(query), 0);
+        let loader = &mut NodeLoader::unlimited(ReadMode::NonBlocking);
+        self.samples.chunks_in(&range).any(|index| {
+            let chunk = self.samples.info(index);
+            let whole = chunk.first_timestamp..=chunk.last_timestamp;
+            let part = *whole.start().max(range.start())..=*whole.end().min(range.end());
+            let mut found = 0;
+            let add = |samples: &[Sample]| {
+                found += samples.len();
+                ControlFlow::Continue(())
+            };
+            let is_counted = part.is_empty()
+                || part != whole && self.samples.read_samples(&part, false, loader, add).is_ok();
+            total += if is_counted { found } else { chunk.count as usize };
+            total >= count
+        })
     }
 
     /// Runs a query. A bucket yields one sample for each aggregator. Those of the empty buckets are

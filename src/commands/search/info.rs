@@ -1,4 +1,4 @@
-//! Commands that describe indexes: FT._LIST, FT.INFO and FT.TAGVALS.
+//! Commands that describe indexes: FT._LIST, FT.ALIASLIST, FT.INFO and FT.TAGVALS.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -35,6 +35,17 @@ static LIST: CommandSpec = CommandSpec {
     ..READ
 };
 
+static ALIASLIST: CommandSpec = CommandSpec {
+    name: "ft.aliaslist",
+    summary: "Returns the aliases of a search index.",
+    since: "8.10.0",
+    complexity: "O(N) where N is the number of all aliases.",
+    arity: Arity::Exactly(2),
+    args: &[INDEX],
+    run: Run::Manual(|cx, args| attempt::run(cx, args, list_aliases)),
+    ..READ
+};
+
 static INFO: CommandSpec = CommandSpec {
     name: "ft.info",
     summary: "Returns the definition and the statistics of a search index.",
@@ -57,12 +68,24 @@ static TAGVALS: CommandSpec = CommandSpec {
     ..READ
 };
 
-pub(super) static COMMANDS: &[&CommandSpec] = &[&INFO, &LIST, &TAGVALS];
+pub(super) static COMMANDS: &[&CommandSpec] = &[&ALIASLIST, &INFO, &LIST, &TAGVALS];
 
 fn list(attempt: &mut Attempt<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let indexes = attempt.indexes()?;
     reply.set(indexes.len());
     indexes.iter().for_each(|index| write_name(reply, &index.name));
+    Ok(())
+}
+
+fn list_aliases(
+    attempt: &mut Attempt<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
+    let index = attempt.find(args, args.at(1))?.filter(|index| *index.name == *args.at(1));
+    let (index, catalog) = (index.ok_or(CatalogError::NoIndex)?, attempt.server.search.catalog());
+    reply.set(catalog.aliases_of(&index).count());
+    catalog.aliases_of(&index).for_each(|alias| reply.bulk(alias));
     Ok(())
 }
 

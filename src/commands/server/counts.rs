@@ -119,7 +119,7 @@ impl BlockingKeys {
             ks.store.totals.blocking.remove(shard);
         } else {
             self.total += waiters.len();
-            self.on_nokey += waiters.group_key_count();
+            self.on_nokey += waiters.deletion_key_count();
         }
     }
 }

@@ -444,7 +444,7 @@ fn read_generic(cx: &mut Cx<'_>, args: &Args<'_>, is_xreadgroup: bool) -> Comman
         cx.reply.null_array();
         return Ok(());
     };
-    let kind = if is_xreadgroup { BlockedKind::StreamGroup } else { BlockedKind::Stream };
+    let kind = if is_xreadgroup { BlockedKind::AnyChange } else { BlockedKind::Stream };
     cx.block(request.keys.iter(), kind, deadline_ms, TimeoutReply::NullArray);
     if let Some(blocked) = &mut cx.blocked {
         blocked.args = resolve_last_ids(args, &request, &positions);

@@ -12,6 +12,7 @@ use crate::commands::{CommandError, CommandSpec};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     QueryIndex,
+    QueryLabels,
     Get,
     Range { is_reverse: bool },
 }
@@ -22,6 +23,9 @@ pub(super) struct LabelQuery<'a> {
     /// The query for each series of a [`Kind::Range`].
     pub(super) query: Option<Query>,
     pub(super) has_latest: bool,
+    /// `EXCLUDEEMPTY`: omit the series that have no result.
+    pub(super) excludes_empty: bool,
+    /// A [`Kind::QueryLabels`] lists the names of all labels, or the values of the selected one.
     pub(super) labels: ShownLabels<'a>,
     /// `GROUPBY label REDUCE reducer`
     pub(super) grouping: Option<(&'a [u8], Aggregator)>,
@@ -37,8 +41,16 @@ pub(super) enum ShownLabels<'a> {
 const SELECTED_BYTES_MAX: u64 = 4096;
 
 /// The keywords that end the list of `SELECTED_LABELS`.
-const KEYWORDS: [&str; 7] =
-    ["withlabels", "aggregation", "align", "count", "latest", "filter_by_ts", "filter_by_value"];
+const KEYWORDS: [&str; 8] = [
+    "withlabels",
+    "aggregation",
+    "align",
+    "count",
+    "latest",
+    "filter_by_ts",
+    "filter_by_value",
+    "excludeempty",
+];
 
 impl<'a> LabelQuery<'a> {
     /// Parses the arguments that follow the name of the command.
@@ -47,6 +59,9 @@ impl<'a> LabelQuery<'a> {
         kind: Kind,
         args: &Args<'a>,
     ) -> Result<Self, CommandError> {
+        if kind == Kind::QueryLabels {
+            return Self::parse_query_labels(spec, args);
+        }
         let is_range = matches!(kind, Kind::Range { .. });
         let (options, mut filters) = match after(args, "filter") {
             _ if kind == Kind::QueryIndex => (args.first(0), args.from(0)),
@@ -77,9 +92,43 @@ impl<'a> LabelQuery<'a> {
             }
         }
         let labels = parse_shown_labels(&options)?;
-        let filter = Filter::parse(filters.iter()).map_err(error)?;
+        // Clients send this option before or after the filters.
+        let is_option = |arg: &[u8]| is_range && arg.eq_ignore_ascii_case(b"excludeempty");
+        let excludes_empty = options.iter().chain(filters.iter()).any(is_option);
+        if excludes_empty && grouping.is_some() {
+            return Err(error("EXCLUDEEMPTY is not allowed with GROUPBY"));
+        }
+        let filter = Filter::parse(filters.iter().filter(|arg| !is_option(arg))).map_err(error)?;
         let has_latest = after(&options, "latest").is_some();
-        Ok(Self { kind, filter, query, has_latest, labels, grouping })
+        Ok(Self { kind, filter, query, has_latest, excludes_empty, labels, grouping })
+    }
+
+    /// Parses `<LABELS | VALUES label> [FILTER filter ...]`.
+    fn parse_query_labels(spec: &CommandSpec, args: &Args<'a>) -> Result<Self, CommandError> {
+        let (labels, rest) = if args.is(0, "labels") {
+            (ShownLabels::All, args.from(1))
+        } else if !args.is(0, "values") {
+            return Err(error("unknown subtype, must be one of LABELS|VALUES"));
+        } else if args.len() < 2 {
+            return Err(wrong_arity(spec));
+        } else {
+            (ShownLabels::Selected(args.first(2).from(1)), args.from(2))
+        };
+        let filter = match rest.len() {
+            0 => Filter::default(),
+            _ if !rest.is(0, "filter") => return Err(error("unknown argument, expected FILTER")),
+            1 => return Err(error("FILTER given with no filter expressions")),
+            _ => Filter::parse(rest.iter().skip(1)).map_err(error)?,
+        };
+        Ok(Self {
+            kind: Kind::QueryLabels,
+            filter,
+            query: None,
+            has_latest: false,
+            excludes_empty: false,
+            labels,
+            grouping: None,
+        })
     }
 }
 

@@ -1,5 +1,5 @@
-//! Label queries: TS.QUERYINDEX, TS.MGET, TS.MRANGE, TS.MREVRANGE, and TS.SHARDQUERY, with which a
-//! cluster node passes them to the other primaries.
+//! Label queries: TS.QUERYINDEX, TS.QUERYLABELS, TS.MGET, TS.MRANGE, TS.MREVRANGE, and
+//! TS.SHARDQUERY, with which a cluster node passes them to the other primaries.
 //!
 //! The search takes the global barrier, and waits only for transactions that have locked a series.
 //! The rest runs on the offload pool if it is expensive, needs
@@ -55,6 +55,22 @@ static TS_QUERYINDEX: CommandSpec = CommandSpec {
     ..LABEL_COMMAND
 };
 
+static TS_QUERYLABELS: CommandSpec = CommandSpec {
+    name: "ts.querylabels",
+    summary: "Returns the distinct label names of time series, or the values of one label.",
+    since: "8.10.0",
+    arity: Arity::AtLeast(2),
+    args: &[
+        Arg::one_of(
+            "subtype",
+            &[Arg::pure_token("labels", "LABELS"), Arg::string("label").token("VALUES")],
+        ),
+        FILTER.optional(),
+    ],
+    run: Run::Manual(|cx, args| run(cx, &TS_QUERYLABELS, Kind::QueryLabels, args)),
+    ..LABEL_COMMAND
+};
+
 static TS_MGET: CommandSpec = CommandSpec {
     name: "ts.mget",
     summary: "Returns the last sample of each time series whose labels match a filter.",
@@ -76,6 +92,7 @@ const RANGE_COMMAND: CommandSpec = CommandSpec {
         SHOWN_LABELS,
         COUNT,
         AGGREGATION,
+        Arg::pure_token("excludeempty", "EXCLUDEEMPTY").optional(),
         FILTER,
         Arg::block("grouping", &[Arg::string("label"), Arg::string("reducer").token("REDUCE")])
             .token("GROUPBY")
@@ -123,6 +140,7 @@ fn shard_query(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let (spec, kind) = match &args.at(1).to_ascii_lowercase()[..] {
         _ if !cx.server.is_cluster => return Err(error("cluster support is disabled")),
         b"ts.queryindex" => (&TS_QUERYINDEX, Kind::QueryIndex),
+        b"ts.querylabels" => (&TS_QUERYLABELS, Kind::QueryLabels),
         b"ts.mget" => (&TS_MGET, Kind::Get),
         b"ts.mrange" => (&TS_MRANGE, Kind::Range { is_reverse: false }),
         b"ts.mrevrange" => (&TS_MREVRANGE, Kind::Range { is_reverse: true }),
@@ -245,23 +263,28 @@ impl Search {
             std::mem::take(&mut self.matches).evaluate(&request, &server.engine.store, mode)?;
         if let Some(slots) = self.slots.take() {
             rows.retain(|row| slots.contains(key_slot(&row.key)));
-            let part = Part { slots, rows };
+            let mut part = Part { slots, rows };
             if self.call.is_for_node {
-                self.check_permissions(server, args, &part.rows)?;
+                self.check_permissions(server, args, &mut part.rows)?;
                 reply.bulk(&part.encode());
                 return Ok(());
             }
             rows = part.merge(answers)?;
         }
-        self.check_permissions(server, args, &rows)?;
+        self.check_permissions(server, args, &mut rows)?;
         request.write_reply(reply, rows, reply.len().saturating_add(self.reply_bytes_max));
         Ok(())
     }
 
     /// Fails unless the user may run the query's command on every matching key. The dispatcher has
     /// not checked the command that `TS.SHARDQUERY` names. Like `KEYS`, `TS.QUERYINDEX` reveals the
-    /// names of all keys.
-    fn check_permissions(&self, server: &Server, args: &Args<'_>, rows: &[Row]) -> CommandResult {
+    /// names of all keys. `TS.QUERYLABELS` omits the series that its client may not read.
+    fn check_permissions(
+        &self,
+        server: &Server,
+        args: &Args<'_>,
+        rows: &mut Vec<Row>,
+    ) -> CommandResult {
         let Call { spec, kind, is_for_node } = self.call;
         let is_unrestricted = self.user.as_ref().is_some_and(|account| account.is_unrestricted());
         if !is_for_node && (is_unrestricted || kind == Kind::QueryIndex) {
@@ -271,6 +294,12 @@ impl Search {
         let command = command.ok_or_else(|| error(format_args!("{} is disabled", spec.name)))?;
         let user = self.user.as_ref().map_or_else(User::deny_all, |account| account.user().clone());
         let args = args.from(usize::from(is_for_node));
+        if kind == Kind::QueryLabels && !is_for_node {
+            rows.retain(|row| {
+                server.check_permission(&user, self.db, command, &args, [&*row.key]).is_ok()
+            });
+            return Ok(());
+        }
         let keys = rows.iter().map(|row| &row.key[..]);
         server.check_permission(&user, self.db, command, &args, keys).map_err(|denial| {
             CommandError::NoPerm(match denial.reason {
@@ -282,4 +311,4 @@ impl Search {
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] =
-    &[&TS_MGET, &TS_MRANGE, &TS_MREVRANGE, &TS_QUERYINDEX, &TS_SHARDQUERY];
+    &[&TS_MGET, &TS_MRANGE, &TS_MREVRANGE, &TS_QUERYINDEX, &TS_QUERYLABELS, &TS_SHARDQUERY];

@@ -1,6 +1,6 @@
 //! Writes the replies of label queries, and groups their series.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tsubame_base::protocol::Reply;
 use tsubame_storage::keyspace::Labels;
@@ -14,10 +14,16 @@ use super::reply::{
 impl LabelQuery<'_> {
     /// Writes the reply for `rows`, which are ordered by key. It is cut short if the output exceeds
     /// `len_max`, at which the client is disconnected.
-    pub(super) fn write_reply(&self, reply: &mut Reply<'_>, rows: Vec<Row>, len_max: usize) {
+    pub(super) fn write_reply(&self, reply: &mut Reply<'_>, mut rows: Vec<Row>, len_max: usize) {
         if self.kind == Kind::QueryIndex {
             reply.set(rows.len());
             return rows.iter().for_each(|row| reply.bulk(&row.key));
+        }
+        if self.kind == Kind::QueryLabels {
+            return self.write_distinct_labels(reply, &rows);
+        }
+        if self.excludes_empty {
+            rows.retain(|row| !row.samples.is_empty());
         }
         if let (Some(query), Some(grouping)) = (&self.query, self.grouping) {
             return self.write_groups(reply, &rows, query, grouping, len_max);
@@ -41,6 +47,18 @@ impl LabelQuery<'_> {
             }
             write_samples(reply, &row.samples, query.width(), len_max);
         }
+    }
+
+    fn write_distinct_labels(&self, reply: &mut Reply<'_>, rows: &[Row]) {
+        let mut distinct = BTreeSet::new();
+        for (name, value) in rows.iter().flat_map(|row| row.labels.iter()) {
+            distinct.extend(match &self.labels {
+                ShownLabels::Selected(selected) => (name == selected.at(0)).then_some(value),
+                _ => Some(name),
+            });
+        }
+        reply.set(distinct.len());
+        distinct.into_iter().for_each(|text| reply.bulk(text));
     }
 
     fn write_groups(

@@ -134,7 +134,7 @@ pub(super) fn apply(
                     .restore_links(Links { source: Some(source.bytes.into()), rules: Vec::new() });
             }
             match (series.apply(write), event) {
-                (true, Some(event)) => ks.changed_without_wake(&key, TYPE.event_class, event, 0),
+                (true, Some(event)) => ks.changed(&key, TYPE.event_class, event, 0),
                 (true, None) => ks.signal_modified(&key),
                 (false, _) => {}
             }

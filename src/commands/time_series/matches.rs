@@ -41,7 +41,7 @@ impl Matches {
         let loader = &mut NodeLoader::unlimited(ReadMode::OnWorker);
         for (name, labels) in found {
             let (key, index, mut samples) = (Key::new(&name), matches.rows.len(), Vec::new());
-            if request.kind != Kind::QueryIndex {
+            if matches!(request.kind, Kind::Get | Kind::Range { .. }) {
                 let latest =
                     if request.has_latest { links::latest(ks, &key, loader)? } else { None };
                 let found = ks.read_entry(&key).expect("the search returns only visible keys");

@@ -1,14 +1,16 @@
 //! Time series commands (`TS.*`). See `docs/internals/time-series.md`.
 //!
 //! Replies and error messages follow Redis Stack 7.4, including their irregularities. The additions
-//! of Redis 8.0 to 8.8 follow their documentation.
+//! of Redis 8.0 to 8.10 follow their documentation.
 
 mod add;
 mod budget;
 mod chunks;
 mod create;
 mod defaults;
+mod follow;
 mod info;
+mod join;
 mod label_args;
 mod label_query;
 mod label_reply;
@@ -37,7 +39,9 @@ pub static MODULE: Module =
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     add::COMMANDS,
     create::COMMANDS,
+    follow::COMMANDS,
     info::COMMANDS,
+    join::COMMANDS,
     label_query::COMMANDS,
     read::COMMANDS,
     rules::COMMANDS,

@@ -63,16 +63,20 @@ pub(super) fn parse_query(
 /// Parses the names of aggregators, which commas separate, and the bucket duration.
 pub(super) fn parse_aggregators(args: &Args<'_>) -> Result<(Aggregators, u64), CommandError> {
     let duration = integer(args, 1).ok_or_else(|| error("Couldn't parse AGGREGATION"))?;
-    let names = args.at(0).split(|byte| *byte == b',').take(Aggregators::LEN_MAX + 1);
-    let list: Option<Vec<_>> = names.map(Aggregator::from_name).collect();
-    let aggregators = Aggregators::new(&list.ok_or_else(|| error("Unknown aggregation type"))?);
-    let aggregators = aggregators.ok_or_else(|| {
-        error(format_args!("a query can have at most {} aggregators", Aggregators::LEN_MAX))
-    })?;
+    let aggregators = parse_aggregator_list(args.at(0))?;
     if duration <= 0 {
         return Err(error("bucketDuration must be greater than zero"));
     }
     Ok((aggregators, duration as u64))
+}
+
+pub(super) fn parse_aggregator_list(text: &[u8]) -> Result<Aggregators, CommandError> {
+    let names = text.split(|byte| *byte == b',').take(Aggregators::LEN_MAX + 1);
+    let list: Option<Vec<_>> = names.map(Aggregator::from_name).collect();
+    let aggregators = Aggregators::new(&list.ok_or_else(|| error("Unknown aggregation type"))?);
+    aggregators.ok_or_else(|| {
+        error(format_args!("a query can have at most {} aggregators", Aggregators::LEN_MAX))
+    })
 }
 
 fn parse_count(options: &Args<'_>) -> Result<usize, CommandError> {

@@ -38,12 +38,15 @@ pub(super) fn write_samples(
 fn write_values(reply: &mut Reply<'_>, samples: &[Sample]) {
     reply.array(1 + samples.len());
     reply.int(samples[0].timestamp as i64);
-    for &Sample { value, .. } in samples {
-        if reply.is_resp3() {
-            write_double(reply, value);
-        } else {
-            reply.simple(format_value(value, &mut [0; 32]));
-        }
+    samples.iter().for_each(|sample| write_value(reply, sample.value));
+}
+
+#[inline]
+pub(super) fn write_value(reply: &mut Reply<'_>, value: f64) {
+    if reply.is_resp3() {
+        write_double(reply, value);
+    } else {
+        reply.simple(format_value(value, &mut [0; 32]));
     }
 }
 

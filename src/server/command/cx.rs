@@ -24,6 +24,7 @@ pub type CommandResult = Result<(), CommandError>;
 pub enum TimeoutReply {
     Null,
     NullArray,
+    EmptyArray,
     /// WAIT and WAITAOF: the number of acknowledgements that have arrived by the timeout.
     Progress(WaitTarget),
 }
@@ -79,6 +80,11 @@ impl<'a> Cx<'a> {
     /// Returns `true` if the command comes from the AOF, a primary or a slot migration.
     pub fn is_replay(&self) -> bool {
         self.client.flags.intersects(ClientFlags::REPLAY)
+    }
+
+    /// Returns `true` if the command runs again for a client that it has blocked.
+    pub fn is_for_blocked_client(&self) -> bool {
+        self.can_block && self.client.flags.intersects(ClientFlags::PROXY)
     }
 
     /// Returns the server that this one presents itself as.
@@ -296,6 +302,7 @@ pub fn write_timeout(reply: &mut Reply<'_>, kind: TimeoutReply, server: &Server)
     match kind {
         TimeoutReply::Null => reply.null(),
         TimeoutReply::NullArray => reply.null_array(),
+        TimeoutReply::EmptyArray => reply.array(0),
         TimeoutReply::Progress(target) => target.write_reply(server, reply),
     }
 }

@@ -48,6 +48,8 @@ impl SingleKey {
             return None;
         };
         match (keys.begin, keys.find) {
+            // The fast path cannot block a client.
+            _ if spec.flags.intersects(Flags::BLOCKING) => None,
             (BeginSearch::Index(index), FindKeys::Range { last: 0, .. }) => {
                 Some(Self { index, args_max: usize::MAX })
             }

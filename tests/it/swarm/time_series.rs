@@ -2,7 +2,7 @@
 //! are summed, so a write that is applied twice shows in the value. Some values are NaN instead.
 //!
 //! Concurrent clients deliver ids out of order, so many samples are late. A rule writes to `sums`,
-//! which no client names.
+//! which no write names.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -50,6 +50,12 @@ pub(super) fn add(plan: &Plan, group: usize, id: u64, rng: &mut StdRng) -> Comma
     [command!["EVAL", script], keys, add].concat()
 }
 
+/// Returns a command that waits briefly for new samples or buckets.
+pub(super) fn follow(plan: &Plan, group: usize, rng: &mut StdRng) -> Command {
+    let key = plan.key(group, if rng.random() { "series" } else { "sums" });
+    command!["TS.READ", key, "+", "BLOCK", 20, rng.random_range(1..4)]
+}
+
 /// Checks the compaction and the label index, and returns the ids in the series.
 pub(super) fn read(plan: &Plan, router: &mut Router, group: usize) -> Vec<Reply> {
     let [series, sums] = ["series", "sums"].map(|name| plan.key(group, name));
@@ -66,6 +72,11 @@ pub(super) fn read(plan: &Plan, router: &mut Router, group: usize) -> Vec<Reply>
             expected,
             "{sums} is wrong"
         );
+        let join = command!["TS.NRANGE", 2, series, sums, "-", "+", "LATEST"];
+        for row in items(call([join, command!["AGGREGATION", "sum", "last", BUCKET_MS]].concat())) {
+            let values = items(items(row).remove(1));
+            assert_eq!(values[0], values[1], "TS.NRANGE of {series} and {sums}");
+        }
     }
     let found = call(command!["TS.QUERYINDEX", format!("group={group}")]);
     // A restored copy of the series has its labels too.

@@ -177,6 +177,13 @@ impl<'a> Workload<'a> {
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
             4 | 5 if has(Feature::Multi) => self.transfer_by_multi(group),
             6 if has(Feature::Scripts) => self.transfer_by_script(group),
+            7 if has(Feature::Blocking)
+                && has(Feature::TimeSeries)
+                && self.rng.random_bool(0.3) =>
+            {
+                let command = time_series::follow(self.plan, group, &mut self.rng);
+                self.send(group, &[command]);
+            }
             7 if has(Feature::Blocking) => self.use_queue(group),
             8 if has(Feature::Eviction) => self.fill_cache(group),
             9 if has(Feature::Expiry) => self.set_brief_key(group),

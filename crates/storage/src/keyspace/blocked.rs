@@ -22,9 +22,8 @@ pub enum BlockedKind {
     List,
     Zset,
     Stream,
-    /// A consumer group of a stream. Deleting the stream or the group also ends the wait, because
-    /// the client could never be served.
-    StreamGroup,
+    /// Any change, including a deletion. It ends the wait of `XREADGROUP` and `TS.READ`.
+    AnyChange,
     /// Not blocked on a key, as with `WAIT`.
     None,
 }
@@ -37,7 +36,7 @@ impl BlockedKind {
             Self::List => kind == Some(ObjType::List),
             Self::Zset => kind == Some(ObjType::Zset),
             Self::Stream => kind == Some(ObjType::Stream),
-            Self::StreamGroup => true,
+            Self::AnyChange => true,
             Self::None => false,
         }
     }
@@ -74,8 +73,8 @@ struct BlockingKey {
     name: Box<[u8]>,
     /// Waiters in arrival order, which is also the order of their sequence numbers.
     queue: VecDeque<Arc<Waiter>>,
-    /// Number of waiters that read through a consumer group.
-    group_waiters: usize,
+    /// Number of waiters that a deletion of the key wakes.
+    deletion_waiters: usize,
     /// The key has changed and is queued for serving its waiters.
     is_ready: bool,
 }
@@ -125,8 +124,8 @@ impl Waiters {
     }
 
     /// Returns the number of keys whose deletion would unblock a client.
-    pub fn group_key_count(&self) -> usize {
-        self.keys.values().flatten().filter(|key| key.group_waiters > 0).count()
+    pub fn deletion_key_count(&self) -> usize {
+        self.keys.values().flatten().filter(|key| key.deletion_waiters > 0).count()
     }
 
     /// Returns `true` if a client is blocked on a key with this hash in any database.
@@ -148,10 +147,10 @@ impl Waiters {
         let found = same_hash.iter().position(|other| other.db == db && *other.name == *key.bytes);
         let index = found.unwrap_or_else(|| {
             let (name, queue) = (key.bytes.into(), VecDeque::new());
-            same_hash.push(BlockingKey { db, name, queue, group_waiters: 0, is_ready: false });
+            same_hash.push(BlockingKey { db, name, queue, deletion_waiters: 0, is_ready: false });
             same_hash.len() - 1
         });
-        same_hash[index].group_waiters += usize::from(waiter.kind == BlockedKind::StreamGroup);
+        same_hash[index].deletion_waiters += usize::from(waiter.kind == BlockedKind::AnyChange);
         same_hash[index].queue.push_back(waiter);
     }
 
@@ -180,7 +179,7 @@ impl Waiters {
     pub(super) fn mark_ready(&mut self, db: u16, key: &Key<'_>, kind: Option<ObjType>) -> bool {
         let Some(key) = self.find(db, key) else { return false };
         let is_collection = kind.is_some_and(|kind| kind != ObjType::String);
-        (is_collection || key.group_waiters > 0) && !std::mem::replace(&mut key.is_ready, true)
+        (is_collection || key.deletion_waiters > 0) && !std::mem::replace(&mut key.is_ready, true)
     }
 
     /// Clears the ready mark, so that the next change queues the key again.
@@ -199,7 +198,7 @@ impl Waiters {
         };
         let range = found.position(handle.number)..found.position(handle.number + 1);
         for waiter in found.queue.drain(range) {
-            found.group_waiters -= usize::from(waiter.kind == BlockedKind::StreamGroup);
+            found.deletion_waiters -= usize::from(waiter.kind == BlockedKind::AnyChange);
             self.cross_shard.remove(&waiter);
         }
         if found.queue.is_empty() {
@@ -334,7 +333,7 @@ mod tests {
         wait(&mut waiters, 0, &["k"], &ShardSet::EMPTY);
         assert!(!waiters.mark_ready(0, &key, None));
         let handle = Arc::new(BlockHandle::new(1));
-        let (kind, call) = (BlockedKind::StreamGroup, Arc::new(()));
+        let (kind, call) = (BlockedKind::AnyChange, Arc::new(()));
         waiters.add(0, &key, Waiter::new(handle.clone(), kind, &ShardSet::EMPTY, call));
         assert!(waiters.mark_ready(0, &key, None));
         assert_eq!(waiters.next(0, &key, None, None).map(|waiter| waiter.kind), Some(kind));

@@ -184,7 +184,7 @@ impl Keyspace<'_> {
     /// the global barrier, and [`Keyspace::has_locked_series`] is `false`.
     ///
     /// Each item of `required` is a name and its possible values, and must hold for every match.
-    /// There must be at least one item.
+    /// Keys without labels are never returned.
     pub fn find_by_labels<'a>(
         &mut self,
         required: impl Iterator<Item = (&'a [u8], &'a [&'a [u8]])>,

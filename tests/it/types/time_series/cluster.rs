@@ -10,6 +10,8 @@ use crate::support::Server;
 
 const QUERIES: &str = r#"
     TS.QUERYINDEX l=1 => ["{a}1", "{b}1"]
+    TS.QUERYLABELS VALUES l => ["1"]
+    TS.MRANGE - + FILTER_BY_VALUE 2 2 EXCLUDEEMPTY FILTER l=1 => [["{a}1", [], [[:1, +2]]]]
     TS.MGET WITHLABELS FILTER l=1 => [["{a}1", [["l", "1"]], [:1, +2]], ["{b}1", [["l", "1"]], [:1, +1]]]
     TS.MREVRANGE - + AGGREGATION max,countNaN 5 FILTER l=1 => [["{a}1", [], [[:0, +2, +0]]], ["{b}1", [], [[:0, +1, +0]]]]
     TS.MRANGE - + FILTER l=1 GROUPBY l REDUCE sum => [["l=1", [], [[:1, +3]]]]"#;

@@ -1,6 +1,7 @@
 //! Time series where they meet other features. `tests/transcripts/time-series.txt` covers the
 //! replies, and `crates/timeseries` the data structure.
 
+mod blocking;
 mod cluster;
 mod differential;
 mod labels;
