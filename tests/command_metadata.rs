@@ -9,6 +9,10 @@ type Row = BTreeMap<&'static str, &'static str>;
 
 /// Commands that Valkey does not have, each with the server that introduced it.
 const NOT_IN_VALKEY: &[(&str, &str)] = &[
+    ("acl|delrole", "Valkey 9.2"),
+    ("acl|getrole", "Valkey 9.2"),
+    ("acl|roles", "Valkey 9.2"),
+    ("acl|setrole", "Valkey 9.2"),
     ("bitrangeintarray", "Redis 8.12"),
     ("blmovem", "Redis 8.10"),
     ("bzmove", "Redis 8.12"),

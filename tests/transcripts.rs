@@ -345,6 +345,11 @@ fn newer_module_commands_match_their_documentation() {
 }
 
 #[test]
+fn acl_roles_match_their_documentation() {
+    replay(include_str!("transcripts/acl-roles.txt"), AS_VALKEY);
+}
+
+#[test]
 fn default_identity_matches_redis() {
     check_recorded("identity.txt");
 }

@@ -202,6 +202,10 @@ fn generated_table_is_up_to_date() {
 /// Commands without a typed method, each with the reason.
 const UNTYPED: &[(&str, &str)] = &[
     ("ACL", "container command"),
+    ("ACL DELROLE", "only Valkey 9.2 and Tsubame have it"),
+    ("ACL GETROLE", "only Valkey 9.2 and Tsubame have it"),
+    ("ACL ROLES", "only Valkey 9.2 and Tsubame have it"),
+    ("ACL SETROLE", "only Valkey 9.2 and Tsubame have it"),
     ("ASKING", "sent by redirections"),
     ("AUTH", "sent by the handshake; see Credentials"),
     ("BF.DEBUG", "for testing servers"),

@@ -91,11 +91,11 @@ fn register_scripting_hook(server: &Arc<Server>) {
 /// Makes `CONFIG REWRITE` write the users, unless they are stored in an ACL file.
 fn register_users_rewrite_hook(server: &Arc<Server>) {
     let weak_server = Arc::downgrade(server);
-    server.config.on_rewrite_users(move || {
+    server.config.on_rewrite_users(move |keyword| {
         let server = weak_server.upgrade()?;
-        let users =
-            || server.users.all().iter().map(|user| quote_config_line(&user.serialize())).collect();
-        server.config.aclfile.is_empty().then(users)
+        let users = server.users.all().into_iter().filter(|user| user.keyword() == keyword);
+        let lines = users.map(|user| quote_config_line(&user.serialize()));
+        server.config.aclfile.is_empty().then(|| lines.collect())
     });
 }
 

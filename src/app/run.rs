@@ -302,10 +302,11 @@ fn load_users(config: &Config, declared: &[UserDeclaration]) -> Result<Users, Ru
     let all_channels = config.acl_pubsub_default.get() == AclPubsubDefault::AllChannels;
     let context = RuleContext { catalog: commands::catalog(), all_channels };
     let file = &config.aclfile;
-    let users = match file.is_empty() {
+    let mut users = match file.is_empty() {
         true => acl::declared_users(declared, context)?,
         false if !declared.is_empty() => return Err(RunError::UsersAndAclFile),
         false => acl::read_file(&file.path(), &file.string(), context)?,
     };
+    acl::role::resolve_all(&mut users)?;
     Ok(Users::new(users, &config.requirepass.get()))
 }

@@ -18,15 +18,19 @@ pub(crate) mod commands {
 
     pub(crate) static ACL: CommandInfo = CommandInfo { name: "ACL", encoded: b"$3\r\nACL\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_CAT: CommandInfo = CommandInfo { name: "ACL CAT", encoded: b"$3\r\nACL\r\n$3\r\nCAT\r\n", words: 2, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ACL_DELROLE: CommandInfo = CommandInfo { name: "ACL DELROLE", encoded: b"$3\r\nACL\r\n$7\r\nDELROLE\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::AllNodes, response: ResponsePolicy::AllSucceeded };
     pub(crate) static ACL_DELUSER: CommandInfo = CommandInfo { name: "ACL DELUSER", encoded: b"$3\r\nACL\r\n$7\r\nDELUSER\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::AllNodes, response: ResponsePolicy::AllSucceeded };
     pub(crate) static ACL_DRYRUN: CommandInfo = CommandInfo { name: "ACL DRYRUN", encoded: b"$3\r\nACL\r\n$6\r\nDRYRUN\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_GENPASS: CommandInfo = CommandInfo { name: "ACL GENPASS", encoded: b"$3\r\nACL\r\n$7\r\nGENPASS\r\n", words: 2, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ACL_GETROLE: CommandInfo = CommandInfo { name: "ACL GETROLE", encoded: b"$3\r\nACL\r\n$7\r\nGETROLE\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_GETUSER: CommandInfo = CommandInfo { name: "ACL GETUSER", encoded: b"$3\r\nACL\r\n$7\r\nGETUSER\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_HELP: CommandInfo = CommandInfo { name: "ACL HELP", encoded: b"$3\r\nACL\r\n$4\r\nHELP\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_LIST: CommandInfo = CommandInfo { name: "ACL LIST", encoded: b"$3\r\nACL\r\n$4\r\nLIST\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_LOAD: CommandInfo = CommandInfo { name: "ACL LOAD", encoded: b"$3\r\nACL\r\n$4\r\nLOAD\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_LOG: CommandInfo = CommandInfo { name: "ACL LOG", encoded: b"$3\r\nACL\r\n$3\r\nLOG\r\n", words: 2, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ACL_ROLES: CommandInfo = CommandInfo { name: "ACL ROLES", encoded: b"$3\r\nACL\r\n$5\r\nROLES\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_SAVE: CommandInfo = CommandInfo { name: "ACL SAVE", encoded: b"$3\r\nACL\r\n$4\r\nSAVE\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::AllNodes, response: ResponsePolicy::AllSucceeded };
+    pub(crate) static ACL_SETROLE: CommandInfo = CommandInfo { name: "ACL SETROLE", encoded: b"$3\r\nACL\r\n$7\r\nSETROLE\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::AllNodes, response: ResponsePolicy::AllSucceeded };
     pub(crate) static ACL_SETUSER: CommandInfo = CommandInfo { name: "ACL SETUSER", encoded: b"$3\r\nACL\r\n$7\r\nSETUSER\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::AllNodes, response: ResponsePolicy::AllSucceeded };
     pub(crate) static ACL_USERS: CommandInfo = CommandInfo { name: "ACL USERS", encoded: b"$3\r\nACL\r\n$5\r\nUSERS\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_WHOAMI: CommandInfo = CommandInfo { name: "ACL WHOAMI", encoded: b"$3\r\nACL\r\n$6\r\nWHOAMI\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -632,15 +636,19 @@ pub(crate) mod commands {
 pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::ACL,
     &commands::ACL_CAT,
+    &commands::ACL_DELROLE,
     &commands::ACL_DELUSER,
     &commands::ACL_DRYRUN,
     &commands::ACL_GENPASS,
+    &commands::ACL_GETROLE,
     &commands::ACL_GETUSER,
     &commands::ACL_HELP,
     &commands::ACL_LIST,
     &commands::ACL_LOAD,
     &commands::ACL_LOG,
+    &commands::ACL_ROLES,
     &commands::ACL_SAVE,
+    &commands::ACL_SETROLE,
     &commands::ACL_SETUSER,
     &commands::ACL_USERS,
     &commands::ACL_WHOAMI,

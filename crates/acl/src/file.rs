@@ -1,11 +1,12 @@
-//! Reads and writes the ACL file (`aclfile`). It has one user per line, as in the configuration
-//! file but without quoting.
+//! Reads and writes the ACL file (`aclfile`). It has one user or role per line, as in the
+//! configuration file but without quoting.
 
 use std::io;
 use std::path::Path;
 
 use tsubame_base::sys::{error_text, replace_file};
 
+use super::role;
 use super::rule::{RuleContext, RuleError, merge_selector_args};
 use super::user::User;
 
@@ -18,7 +19,8 @@ pub struct AclFileError(String);
 const UNCHANGED: &str = "WARNING: ACL errors detected, no change to the previously active ACL rules was \
                          performed";
 
-/// Reads the users of an ACL file. `name` identifies the file in error messages.
+/// Reads the users and roles of an ACL file, without calling [`role::resolve_all`]. `name`
+/// identifies the file in error messages.
 pub fn read_file(
     path: &Path,
     name: &str,
@@ -33,8 +35,10 @@ pub fn read_file(
 /// Atomically replaces the ACL file with the given users.
 pub fn write_file<'a>(path: &Path, users: impl Iterator<Item = &'a User>) -> io::Result<()> {
     let mut content = Vec::new();
-    for user in users {
-        content.extend_from_slice(b"user ");
+    let (roles, users): (Vec<_>, Vec<_>) = users.partition(|user| user.is_role());
+    for user in roles.into_iter().chain(users) {
+        content.extend_from_slice(user.keyword().as_bytes());
+        content.push(b' ');
         content.extend_from_slice(&user.serialize());
         content.push(b'\n');
     }
@@ -67,6 +71,18 @@ fn parse(content: &[u8], name: &str, context: RuleContext<'_>) -> Result<Vec<Use
                     rule_errors.into_iter().map(|error| format!("{name}:{line_number}: {error}.")),
                 );
                 users.push(user);
+            }
+            [b"role"] => errors.push(format!("{name}:{line_number}: role requires a role name.")),
+            [b"role", plain_name, rules @ ..] => {
+                let mut role = User::new(&role::stored_name(plain_name), context);
+                let mut found = apply_rules(&mut role, rules, context);
+                found.extend(role::check_name(plain_name).err().map(|error| error.to_string()));
+                if users.iter().any(|known| known.name == role.name) {
+                    found.push("Duplicate definition".to_owned());
+                }
+                let start = format!("{name}:{line_number}: Error in role declaration");
+                errors.extend(found.iter().map(|error| format!("{start}: {error}.")));
+                users.push(role);
             }
             _ => errors.push(format!(
                 "{name}:{line_number} should start with user keyword followed by the username."

@@ -15,6 +15,7 @@ mod command_permissions;
 mod file;
 mod log;
 mod permissions;
+pub mod role;
 mod rule;
 mod user;
 mod users;

@@ -1,17 +1,25 @@
 //! An ACL user: credentials and permissions.
 
+use std::borrow::Borrow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 use tsubame_base::Identity;
+use tsubame_base::protocol::escape_arg;
 
 use super::access::{AccessRequest, Denial, KeyAccess};
 use super::permissions::Permissions;
+use super::role;
 use super::rule::{RuleContext, RuleError};
+use super::users::SetUserError;
 
 /// The SHA-256 hash of a password. The password itself is not stored.
 type PasswordHash = [u8; 32];
+
+/// The start of the rule that replaces the roles of a user.
+const ROLES_RULE: &[u8] = b"role=";
 
 /// What a client has presented to log in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +36,7 @@ impl Credential {
     }
 }
 
-/// A user with its compiled rules.
+/// A user or a [role] with its compiled rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     pub name: Vec<u8>,
@@ -42,6 +50,9 @@ pub struct User {
     /// Each selector is checked on its own. The first is the root selector, from the rules outside
     /// parentheses.
     selectors: Vec<Permissions>,
+    roles: BTreeSet<Vec<u8>>,
+    /// The number of selectors at the end of `selectors` that are copies from the roles.
+    inherited_count: usize,
 }
 
 impl User {
@@ -56,6 +67,8 @@ impl User {
             is_nopass: true,
             skips_sanitization: false,
             hashes: Vec::new(),
+            roles: BTreeSet::new(),
+            inherited_count: 0,
             selectors,
         }
     }
@@ -69,6 +82,8 @@ impl User {
             is_nopass: false,
             skips_sanitization: false,
             hashes: Vec::new(),
+            roles: BTreeSet::new(),
+            inherited_count: 0,
             selectors: vec![Permissions::new(context.all_channels)],
         }
     }
@@ -93,6 +108,8 @@ impl User {
             is_nopass: false,
             skips_sanitization: false,
             hashes: Vec::new(),
+            roles: BTreeSet::new(),
+            inherited_count: 0,
             selectors: vec![Permissions::new(false)],
         }
     }
@@ -114,6 +131,59 @@ impl User {
         }
     }
 
+    // Roles
+
+    pub fn is_role(&self) -> bool {
+        role::plain_name(&self.name).is_some()
+    }
+
+    /// Returns the first word of its line in a file.
+    pub fn keyword(&self) -> &'static str {
+        if self.is_role() { "role" } else { "user" }
+    }
+
+    /// Returns the name that commands and files use.
+    pub fn plain_name(&self) -> &[u8] {
+        role::plain_name(&self.name).unwrap_or(&self.name)
+    }
+
+    /// Returns the plain names of the user's roles.
+    pub fn roles(&self) -> &BTreeSet<Vec<u8>> {
+        &self.roles
+    }
+
+    /// Copies the selectors of the user's roles, which `find` looks up by stored name. A role
+    /// that does not exist is removed from the user and reported.
+    pub fn resolve_roles<R: Borrow<User>>(
+        &mut self,
+        find: impl Fn(&[u8]) -> Option<R>,
+    ) -> Result<(), SetUserError> {
+        self.remove_inherited();
+        let mut result = Ok(());
+        for name in std::mem::take(&mut self.roles) {
+            let Some(found) = find(&role::stored_name(&name)) else {
+                let (user, role) = (escape_arg(&self.name), escape_arg(&name));
+                result = Err(SetUserError::NoSuchRole { user, role });
+                continue;
+            };
+            let selectors = User::selectors(found.borrow());
+            self.selectors.extend_from_slice(selectors);
+            self.inherited_count += selectors.len();
+            self.roles.insert(name);
+        }
+        result
+    }
+
+    fn remove_inherited(&mut self) {
+        self.selectors.truncate(self.selectors().len());
+        self.inherited_count = 0;
+    }
+
+    fn roles_rule(&self) -> Option<Vec<u8>> {
+        let names = Vec::from_iter(self.roles.iter().map(Vec::as_slice));
+        (!names.is_empty()).then(|| [ROLES_RULE, &names.join(&b',')].concat())
+    }
+
     // Rules ---------------------------------------------------------------------------------------
 
     /// Applies rules in order. An error includes the index of its rule.
@@ -126,9 +196,16 @@ impl User {
         rules.try_for_each(|(at, rule)| self.apply(rule, context).map_err(|error| (at, error)))
     }
 
+    /// Applies one rule. The roles have no effect until [`User::resolve_roles`] is called.
     pub(super) fn apply(&mut self, rule: &[u8], context: RuleContext<'_>) -> Result<(), RuleError> {
+        self.remove_inherited();
         match rule.to_ascii_lowercase().as_slice() {
             b"" => {}
+            b"clearselectors" => self.selectors.truncate(1),
+            // A role has nothing but selectors.
+            _ if self.is_role() && !rule.starts_with(b"(") => {
+                self.selectors[0].apply(rule, context)?
+            }
             b"on" => self.is_enabled = true,
             b"off" => self.is_enabled = false,
             b"nopass" => self.set_password(b""),
@@ -139,7 +216,12 @@ impl User {
             b"reset" => {
                 *self = Self { creation_id: self.creation_id, ..Self::new(&self.name, context) }
             }
-            b"clearselectors" => self.selectors.truncate(1),
+            b"resetroles" => self.roles.clear(),
+            lowercase if lowercase.starts_with(ROLES_RULE) => {
+                let names = rule[ROLES_RULE.len()..].split(|byte| *byte == b',');
+                names.clone().try_for_each(role::check_name).map_err(|_| RuleError::Syntax)?;
+                self.roles = names.map(Vec::from).collect();
+            }
             b"sanitize-payload" => self.skips_sanitization = false,
             b"skip-sanitize-payload" => self.skips_sanitization = true,
             _ => match rule {
@@ -238,7 +320,11 @@ impl User {
 
     /// Returns the database of a user whose selectors allow exactly one.
     pub fn only_database(&self) -> Option<u32> {
-        let sets: Option<Vec<_>> = self.selectors.iter().map(|it| it.databases()).collect();
+        // A user that has only roles keeps an empty root selector, which allows all databases.
+        let skips_root =
+            self.inherited_count > 0 && self.selectors[0].describe_commands() == b"-@all";
+        let sets: Option<Vec<_>> =
+            self.selectors.iter().skip(skips_root.into()).map(|it| it.databases()).collect();
         let mut numbers = sets?.into_iter().flatten().copied();
         numbers.next().filter(|first| numbers.all(|number| number == *first))
     }
@@ -287,7 +373,8 @@ impl User {
         let payload =
             if self.skips_sanitization { "skip-sanitize-payload" } else { "sanitize-payload" };
         let payload = identity.is_redis().then_some(payload);
-        [if self.is_enabled { "on" } else { "off" }].into_iter().chain(nopass).chain(payload)
+        let state = if self.is_enabled { "on" } else { "off" };
+        [state].into_iter().chain(nopass).chain(payload).filter(|_| !self.is_role())
     }
 
     /// Returns the password hashes in hexadecimal.
@@ -295,9 +382,9 @@ impl User {
         self.hashes.iter().map(hex::encode)
     }
 
-    /// Returns the root selector, followed by the additional selectors.
+    /// Returns the root selector, followed by the additional selectors. Omits those of roles.
     pub fn selectors(&self) -> &[Permissions] {
-        &self.selectors
+        &self.selectors[..self.selectors.len() - self.inherited_count]
     }
 
     /// Returns the creation ID and the rules of this user, one per line. Omits repeated selectors.
@@ -306,12 +393,13 @@ impl User {
         lines.extend(self.flags(self.stored_identity()).map(Vec::from));
         lines.extend(self.passwords().map(|hash| format!("#{hash}").into_bytes()));
         lines.extend(self.selectors[0].serialize().split(|byte| *byte == b' ').map(Vec::from));
-        for selector in &self.selectors[1..] {
+        for selector in &self.selectors()[1..] {
             let line = [b"(".as_slice(), &selector.serialize(), b")"].concat();
             if !lines.contains(&line) {
                 lines.push(line);
             }
         }
+        lines.extend(self.roles_rule());
         lines.join(&b'\n')
     }
 
@@ -346,13 +434,14 @@ impl User {
     }
 
     fn format_with(&self, identity: Identity, format: fn(&Permissions) -> Vec<u8>) -> Vec<u8> {
-        let mut tokens = vec![self.name.clone()];
+        let mut tokens = vec![self.plain_name().to_vec()];
         tokens.extend(self.flags(identity).map(|flag| flag.as_bytes().to_vec()));
         tokens.extend(self.passwords().map(|hash| format!("#{hash}").into_bytes()));
-        for (index, selector) in self.selectors.iter().enumerate() {
+        for (index, selector) in self.selectors().iter().enumerate() {
             let rules = format(selector);
             tokens.push(if index == 0 { rules } else { [b"(".as_slice(), &rules, b")"].concat() });
         }
+        tokens.extend(self.roles_rule());
         tokens.join(&b' ')
     }
 }

@@ -1,6 +1,6 @@
 //! The user registry and authentication.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,13 +9,14 @@ use tsubame_base::protocol::escape_arg;
 
 use super::account::Account;
 use super::log::AclLog;
+use super::role;
 use super::rule::{RuleContext, RuleError, UserDeclaration, merge_selector_args};
 use super::user::User;
 
 /// The name of the user that new connections start as.
 pub const DEFAULT_USER: &str = "default";
 
-/// An error in ACL SETUSER or in a `user` line of the configuration file.
+/// An error in a command or a line of the configuration file that changes users or roles.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SetUserError {
     #[error("Unmatched parenthesis in acl selector starting at '{0}'.")]
@@ -24,6 +25,14 @@ pub enum SetUserError {
     Rule(String, RuleError),
     #[error("Error loading ACL rule '{rule}' for the user named '{user}': {error}")]
     Declared { user: String, rule: String, error: RuleError },
+    #[error("Error in ACL SETROLE modifier '{0}': {1}")]
+    RoleRule(String, RuleError),
+    #[error("Role names can't contain spaces, commas or null characters, or be empty")]
+    RoleName,
+    #[error("Cannot assign '{role}' to the user '{user}': the role does not exist")]
+    NoSuchRole { user: String, role: String },
+    #[error("Role '{0}' is assigned to one or more users. Remove it from them first.")]
+    RoleInUse(String),
 }
 
 /// A user that may have lost channel permissions. The subscriptions of its clients must be checked
@@ -43,7 +52,7 @@ pub struct ReloadOutcome {
 
 type Accounts = BTreeMap<Vec<u8>, Arc<Account>>;
 
-/// All users of the server.
+/// All users and roles of the server.
 #[derive(Debug)]
 pub struct Users {
     /// The accounts by name. Always contains the default user.
@@ -120,14 +129,18 @@ impl Users {
     // Queries
 
     pub fn exists(&self, name: &[u8]) -> bool {
-        self.accounts.read().contains_key(name)
+        self.get(name).is_some()
     }
 
     pub fn get(&self, name: &[u8]) -> Option<Arc<User>> {
-        self.accounts.read().get(name).map(|account| account.user().clone())
+        find(&self.accounts.read(), name).filter(|user| !user.is_role())
     }
 
-    /// Returns all users, sorted by name.
+    pub fn role(&self, name: &[u8]) -> Option<Arc<User>> {
+        find(&self.accounts.read(), &role::stored_name(name))
+    }
+
+    /// Returns all users and roles, sorted by their stored names.
     pub fn all(&self) -> Vec<Arc<User>> {
         self.accounts.read().values().map(|account| account.user().clone()).collect()
     }
@@ -150,26 +163,42 @@ impl Users {
         rules: &[&[u8]],
         context: RuleContext<'_>,
     ) -> Result<Option<ChannelRevocation>, SetUserError> {
-        let rules = merge_selector_args(rules)
-            .map_err(|at| SetUserError::UnmatchedParenthesis(escape_arg(rules[at])))?;
         // Hold the lock across the read and the write, so that concurrent changes are not lost.
         let mut accounts = self.accounts.write();
-        let account = accounts.get(name);
-        let mut user = match account {
-            Some(account) => User::clone(&account.user()),
-            None => User::new(name, context),
-        };
-        user.apply_all(&rules, context)
-            .map_err(|(at, error)| SetUserError::Rule(escape_arg(&rules[at]), error))?;
-        let revocation = match account {
-            Some(account) => update_account(account, user),
-            None => {
-                accounts.insert(name.to_vec(), Arc::new(Account::new(user)));
-                None
-            }
-        };
+        let revocation = apply_rules(&mut accounts, name, rules, context)?;
         self.update_allows_anonymous();
         Ok(revocation)
+    }
+
+    /// Implements ACL SETROLE, and updates the users of the role.
+    pub fn set_role(
+        &self,
+        name: &[u8],
+        rules: &[&[u8]],
+        context: RuleContext<'_>,
+    ) -> Result<Vec<ChannelRevocation>, SetUserError> {
+        role::check_name(name)?;
+        let mut accounts = self.accounts.write();
+        apply_rules(&mut accounts, &role::stored_name(name), rules, context)?;
+        let mut revocations = Vec::new();
+        for account in accounts.values().filter(|it| it.user().roles().contains(name)) {
+            let mut user = User::clone(&account.user());
+            user.resolve_roles(|name| find(&accounts, name))?;
+            revocations.extend(update_account(account, user));
+        }
+        Ok(revocations)
+    }
+
+    /// Implements ACL DELROLE. Deletes nothing if a user has one of the roles. Returns the number
+    /// of deleted roles.
+    pub fn delete_roles(&self, names: &BTreeSet<Vec<u8>>) -> Result<usize, SetUserError> {
+        let mut accounts = self.accounts.write();
+        for user in accounts.values().map(|account| account.user()) {
+            if let Some(name) = user.roles().intersection(names).next() {
+                return Err(SetUserError::RoleInUse(escape_arg(name)));
+            }
+        }
+        Ok(names.iter().filter_map(|name| accounts.remove(&role::stored_name(name))).count())
     }
 
     /// Implements ACL DELUSER. Returns `true` if the user was deleted. The default user cannot be
@@ -187,7 +216,7 @@ impl Users {
     }
 
     /// Implements ACL LOAD: replaces all users. A default user that is missing from `users` is
-    /// reset, with `requirepass` as its password.
+    /// reset, with `requirepass` as its password. The caller has called [`role::resolve_all`].
     pub fn replace_all(&self, mut users: Vec<User>, requirepass: &[u8]) -> ReloadOutcome {
         if !users.iter().any(|user| user.name == DEFAULT_USER.as_bytes()) {
             let mut user = User::default_user(DEFAULT_USER);
@@ -238,6 +267,35 @@ impl Users {
         let user = self.default_account.user();
         self.allows_anonymous.store(user.is_enabled() && user.is_nopass(), Ordering::Release);
     }
+}
+
+fn find(accounts: &Accounts, stored_name: &[u8]) -> Option<Arc<User>> {
+    accounts.get(stored_name).map(|account| account.user().clone())
+}
+
+/// Applies all rules or none to a user or a role, and creates it if necessary.
+fn apply_rules(
+    accounts: &mut Accounts,
+    stored_name: &[u8],
+    rules: &[&[u8]],
+    context: RuleContext<'_>,
+) -> Result<Option<ChannelRevocation>, SetUserError> {
+    let rules = merge_selector_args(rules)
+        .map_err(|at| SetUserError::UnmatchedParenthesis(escape_arg(rules[at])))?;
+    let account = accounts.get(stored_name);
+    let mut user = match account {
+        Some(account) => User::clone(&account.user()),
+        None => User::new(stored_name, context),
+    };
+    let to_error = if user.is_role() { SetUserError::RoleRule } else { SetUserError::Rule };
+    user.apply_all(&rules, context)
+        .map_err(|(at, error)| to_error(escape_arg(&rules[at]), error))?;
+    user.resolve_roles(|name| find(accounts, name))?;
+    if let Some(account) = account {
+        return Ok(update_account(account, user));
+    }
+    accounts.insert(stored_name.to_vec(), Arc::new(Account::new(user)));
+    Ok(None)
 }
 
 /// Finds `old` in a list that is sorted by name. Returns `None` if it has been deleted.

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use tsubame_acl::UserDeclaration;
+use tsubame_acl::{UserDeclaration, role};
 use tsubame_base::glob;
 use tsubame_base::sys::error_text;
 
@@ -177,6 +177,9 @@ impl Loader<'_> {
             }
             (b"rename-command", [from, to]) => Ok(self.load_rename(from, to)?),
             (b"user", [name, rules @ ..]) => Ok(self.load_user(name, rules)?),
+            (b"role", [name, rules @ ..]) => Ok(self.load_role(name, rules).map_err(|reason| {
+                format!("Error in role declaration '{}': {reason}", String::from_utf8_lossy(name))
+            })?),
             (b"loadmodule", [path, arguments @ ..]) => {
                 let path = PathBuf::from(String::from_utf8_lossy(path).as_ref());
                 let has_arguments = !arguments.is_empty();
@@ -217,6 +220,18 @@ impl Loader<'_> {
             user_error(words[at], &error.to_string())
         })?;
         users.push(user);
+        Ok(())
+    }
+
+    fn load_role(&mut self, name: &[u8], rules: &[&[u8]]) -> Result<(), String> {
+        role::check_name(name).map_err(|error| error.to_string())?;
+        let (name, users) = (role::stored_name(name), &mut self.declarations.users);
+        if users.iter().any(|user| user.name == name) {
+            return Err("Duplicate definition".to_owned());
+        }
+        let all_channels = self.config.acl_pubsub_default.get() == AclPubsubDefault::AllChannels;
+        let role = UserDeclaration::parse(&name, rules, all_channels);
+        users.push(role.map_err(|(_, error)| error.to_string())?);
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use super::table::{Config, DIRECTIVES};
 type Hook = Box<dyn Fn(&Config) -> Result<(), String> + Send + Sync>;
 
 /// Returns the `user` lines without their first word, or `None` if users are stored elsewhere.
-pub(super) type DescribeUsers = Box<dyn Fn() -> Option<Vec<Vec<u8>>> + Send + Sync>;
+pub(super) type DescribeUsers = Box<dyn Fn(&str) -> Option<Vec<Vec<u8>>> + Send + Sync>;
 
 /// The state of a [`Config`] other than its values.
 #[derive(Default)]

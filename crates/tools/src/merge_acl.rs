@@ -11,7 +11,8 @@ use super::print;
 const DETAILS: &str = "\
 A declared user replaces a saved user of the same name. A user that is no longer declared is
 removed; ACLFILE.declared records the declared users for that purpose. The default user is always
-removed, so that requirepass sets its password. All other saved users are kept.
+removed, so that requirepass sets its password. All other saved users are kept. Roles are merged in
+the same way. A saved user loses a role that is removed.
 
 If a file is invalid, nothing is changed.";
 
@@ -41,6 +42,14 @@ pub(super) fn run(args: &Args, catalog: &Catalog) -> io::Result<()> {
     saved.retain(|user| user.name != DEFAULT_USER.as_bytes());
     remove(&mut saved, &read_if_present(record, catalog)?);
     remove(&mut saved, &declared);
+    let roles = Vec::from_iter(saved.iter().chain(&declared).filter(|it| it.is_role()).cloned());
+    let find_role = |name: &[u8]| roles.iter().find(|role| role.name == name);
+    for user in &mut declared {
+        user.resolve_roles(find_role).map_err(io::Error::other)?;
+    }
+    for error in saved.iter_mut().filter_map(|user| user.resolve_roles(find_role).err()) {
+        print(&format!("{error}. Keeping the user without it.\n"));
+    }
     // The record is written last, so that a run after a crash still removes the former users.
     write(&args.aclfile, saved.iter().chain(&declared))?;
     write(record, declared.iter())?;

@@ -1,6 +1,6 @@
-//! Shared users. An entry has the name of a user, and its rules with password hashes.
+//! Shared users. An entry has the name of a user or role, and its rules with password hashes.
 
-use tsubame_acl::{ReloadOutcome, User};
+use tsubame_acl::{ReloadOutcome, User, role};
 use tsubame_base::protocol::escape_arg;
 use tsubame_consensus::{Blob, Entries};
 
@@ -38,6 +38,11 @@ pub fn find_or_create(
     Ok(user)
 }
 
+/// Returns all shared users and roles. The roles are not resolved.
+pub fn decode_all(server: &Server, entries: &Entries) -> Result<Vec<User>, CommandError> {
+    entries.iter().map(|(name, lines)| decode(server, name, lines)).collect()
+}
+
 fn decode(server: &Server, name: &[u8], lines: &[u8]) -> Result<User, CommandError> {
     User::from_lines(name, lines, server.acl_context()).map_err(|error| {
         CommandError::text(format!(
@@ -64,7 +69,11 @@ impl SharedUsers {
                 User::new(name, server.acl_context())
             })
         });
-        Self { users: users.collect(), is_complete }
+        let mut users: Vec<User> = users.collect();
+        if let Err(error) = role::resolve_all(&mut users) {
+            tracing::warn!("Ignoring a role of a shared user: {error}");
+        }
+        Self { users, is_complete }
     }
 
     pub(super) fn is_in_effect(&self, server: &Server) -> bool {

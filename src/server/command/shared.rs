@@ -48,12 +48,14 @@ impl SharedRequest {
             |user: &User| server.check_permission(user, self.db, command, &args, []).is_ok();
         let local = self.account.as_ref().map_or_else(User::deny_all, |it| it.user().clone());
         let is_allowed_in = |entries: &Entries| {
-            let decode =
-                |lines: &[u8]| User::from_lines(&local.name, lines, server.acl_context()).ok();
-            let user = entries.get(&*local.name).and_then(|lines| decode(lines));
-            let user =
-                user.filter(|it| it.accepts(self.credential.unwrap_or(Credential::Anonymous)));
-            user.is_some_and(|user| !user.replaces(&local) && allows(&user))
+            let find =
+                |name: &[u8]| User::from_lines(name, entries.get(name)?, server.acl_context()).ok();
+            let Some(mut user) = find(&local.name) else { return false };
+            // A role that is invalid on this node grants nothing.
+            _ = user.resolve_roles(find);
+            user.accepts(self.credential.unwrap_or(Credential::Anonymous))
+                && !user.replaces(&local)
+                && allows(&user)
         };
         let ignores_users = server.config.cluster_ignore_shared_users.get();
         if allows(&local) && (ignores_users || base.get(Section::Users).is_none_or(is_allowed_in)) {

@@ -2,6 +2,7 @@
 
 mod acl;
 mod acl_config_rewrite;
+mod acl_roles;
 mod bad_input;
 mod bus_auth;
 mod tls;

@@ -57,6 +57,15 @@ fn commands_reply_as_on_a_single_server_and_reach_every_node() {
         &["ACL", "SETUSER", "temporary"],
         &["ACL", "DELUSER", "temporary", "default"],
         &["ACL", "DELUSER", "temporary", "missing"],
+        &["ACL", "SETUSER", "operator", "role=admin"],
+        &["ACL", "SETROLE", "admin", "+acl", "(+get ~a)"],
+        &["ACL", "SETROLE", "admin", "on"],
+        &["ACL", "SETROLE", "unused"],
+        &["ACL", "SETUSER", "operator", "on", "nopass", "role=admin"],
+        &["ACL", "SETUSER", "role admin", "+@all"],
+        &["ACL", "DELUSER", "role admin"],
+        &["ACL", "DELROLE", "unused", "admin"],
+        &["ACL", "DELROLE", "unused", "missing"],
         &["ACL", "LOAD"],
         &["FUNCTION", "LOAD", &clash],
         &["FUNCTION", "FLUSH", "NOW"],
@@ -78,6 +87,12 @@ fn commands_reply_as_on_a_single_server_and_reach_every_node() {
     for query in ["ACL LIST", "FUNCTION LIST WITHCODE", "CONFIG GET slowlog-max-len client-out*"] {
         wait_on_all(&cluster, query, &call(&mut single.client(), query));
     }
+
+    // A role can permit a shared change, and a change of the role reaches its users.
+    let operator = &mut cluster.nodes[1].client();
+    assert_eq!(call(operator, "AUTH operator any"), "+OK");
+    assert_eq!(call(operator, "ACL SETROLE admin +time"), "+OK");
+    wait_on_all(&cluster, "ACL DRYRUN operator TIME", "+OK");
 
     // A cluster client sends these commands to every primary.
     let Reply::Bulk(dump) = single.client().call(&["FUNCTION", "DUMP"]) else { panic!("no dump") };

@@ -9,13 +9,16 @@ pub(super) fn start(port: u16) {
     for what in ["USERS", "FUNCTIONS", "CONFIG slowlog-max-len"] {
         expect_ok(port, &format!("CLUSTER SHARE {what}"));
     }
+    expect_ok(port, "ACL SETROLE swarm +get");
 }
 
 /// Requests a change without waiting for it, so that it races with the next operations.
 pub(super) fn change(port: u16, number: u16) {
-    let value = number.to_string();
+    let (value, pattern) = (number.to_string(), format!("~{number}"));
     let code = format!("#!lua name=swarm\nredis.register_function('f{number}', function() end)");
     let command = match number % 4 {
+        0 if number % 16 == 4 => ["ACL", "SETROLE", "swarm", &pattern],
+        0 if number % 16 == 8 => ["ACL", "SETUSER", &value, "role=swarm"],
         0 => ["ACL", "SETUSER", &value, "on"],
         1 => ["CONFIG", "SET", "slowlog-max-len", &value],
         _ => ["FUNCTION", "LOAD", "REPLACE", &code],

@@ -433,6 +433,12 @@ fn new_node_gets_exactly_the_users_of_all_primaries() {
     succeed(&format!("create --replicas 0 {a} {b}"));
     ok(&nodes[0], "ACL SETUSER first off");
     ok(&nodes[1], "ACL SETUSER second on >new");
+    for line in ["SETROLE second +get ~a", "SETROLE third (+set)", "SETUSER second role=third"] {
+        ok(&nodes[1], &format!("ACL {line}"));
+    }
+    for line in ["SETROLE second +del ~* &c db=0 (+del)", "SETROLE old", "SETUSER gone role=old"] {
+        ok(&nodes[2], &format!("ACL {line}"));
+    }
     for user in ["first", "second", "revoked"] {
         ok(&nodes[2], &format!("ACL SETUSER {user} on >old +@all"));
     }

@@ -13,8 +13,11 @@ use crate::common::{Node, Result, Session};
 /// Rules that grant nothing, and that only some servers and versions list.
 const IMPLIED_RULES: [&str; 3] = ["sanitize-payload", "skip-sanitize-payload", "alldbs"];
 
-/// The lines of `ACL LIST` by user name.
-type Users = BTreeMap<String, String>;
+/// A role does not accept `reset`.
+const ROLE_RESET: [&str; 5] = ["-@all", "resetkeys", "resetchannels", "alldbs", "clearselectors"];
+
+/// The lines of `ACL LIST` by keyword and name. Roles therefore precede the users that need them.
+type Users = BTreeMap<(String, String), String>;
 
 /// Returns the users of the primaries with slots. Fails if two of them define a user differently,
 /// because either definition may be the outdated one.
@@ -31,11 +34,12 @@ pub(super) async fn of_cluster(cluster: &Cluster) -> Result<Users> {
                 Entry::Occupied(known) if rules(&known.get().0) == rules(&line) => {}
                 Entry::Occupied(known) => {
                     return refuse(format!(
-                        "{} and {} define the ACL user {} differently. Give it the same rules and \
+                        "{} and {} define the ACL {} {} differently. Give it the same rules and \
                          passwords on all primaries",
                         known.get().1,
                         member.address,
-                        known.key()
+                        known.key().0,
+                        known.key().1
                     ));
                 }
             }
@@ -48,15 +52,22 @@ pub(super) async fn of_cluster(cluster: &Cluster) -> Result<Users> {
 pub(super) async fn copy(session: &Session, wanted: &Users, target: &Node) -> Result<()> {
     let (present, address) = (list(target).await?, &target.address);
     let missing: Vec<_> = wanted.iter().filter(|it| present.get(it.0) != Some(it.1)).collect();
-    for (name, line) in &missing {
+    for ((keyword, name), line) in &missing {
+        let (command, reset) = match keyword.as_str() {
+            "role" => ("ACL SETROLE", &ROLE_RESET[..]),
+            _ => ("ACL SETUSER", &["reset"][..]),
+        };
         // The server joins the words of a selector again.
-        let args: Vec<&str> = [name, "reset"].into_iter().chain(line.split(' ').skip(2)).collect();
-        target.run("ACL SETUSER", &args).await?;
+        let mut args = vec![name.as_str()];
+        args.extend_from_slice(reset);
+        args.extend(line.split(' ').skip(2));
+        target.run(command, &args).await?;
     }
     // A node that returns with its old files may have users that were deleted meanwhile.
-    for extra in present.keys().filter(|name| !wanted.contains_key(*name)) {
-        target.run("ACL DELUSER", &[extra]).await?;
-        let warning = format!("deleted the ACL user {extra} on {address}: the cluster lacks it");
+    for (keyword, extra) in present.keys().rev().filter(|name| !wanted.contains_key(*name)) {
+        target.run(if keyword == "role" { "ACL DELROLE" } else { "ACL DELUSER" }, &[extra]).await?;
+        let warning =
+            format!("deleted the ACL {keyword} {extra} on {address}: the cluster lacks it");
         session.report.warn(warning);
     }
     if !target.config("aclfile").await?.is_empty() {
@@ -70,10 +81,11 @@ pub(super) async fn copy(session: &Session, wanted: &Users, target: &Node) -> Re
     Ok(())
 }
 
-/// Each line of `ACL LIST` is `user NAME RULE...`.
+/// Each line of `ACL LIST` is `user NAME RULE...` or `role NAME RULE...`.
 async fn list(node: &Node) -> Result<Users> {
     let lines: Vec<String> = node.call("ACL LIST", &[]).await?;
-    let with_name = |line: String| (line.split(' ').nth(1).unwrap_or_default().to_owned(), line);
+    let word = |line: &str, at| line.split(' ').nth(at).unwrap_or_default().to_owned();
+    let with_name = |line: String| ((word(&line, 0), word(&line, 1)), line);
     Ok(lines.into_iter().map(with_name).collect())
 }
 

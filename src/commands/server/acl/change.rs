@@ -1,9 +1,10 @@
-//! ACL SETUSER, DELUSER, LOAD and SAVE, and their effect on connected clients.
+//! ACL SETUSER, DELUSER, SETROLE, DELROLE, LOAD and SAVE, and their effect on connected clients.
 
 use std::sync::Arc;
 
 use tsubame_acl::{
-    ChannelRevocation, DEFAULT_USER, ReloadOutcome, User, Users, read_file, write_file,
+    ChannelRevocation, DEFAULT_USER, ReloadOutcome, SetUserError, User, Users, read_file, role,
+    write_file,
 };
 use tsubame_base::protocol::Args;
 use tsubame_consensus::Blob;
@@ -12,6 +13,12 @@ use crate::commands::{CommandError, CommandResult, Cx, SharedCx};
 use crate::node::shared_config::{LocalConfig, users as shared};
 use crate::server::Server;
 use crate::session::ClientFlags;
+
+impl From<SetUserError> for CommandError {
+    fn from(error: SetUserError) -> Self {
+        Self::text(error.to_string())
+    }
+}
 
 fn no_acl_file_error(server: &Server) -> CommandError {
     let name = server.config.identity().select("Redis ", "");
@@ -31,7 +38,11 @@ pub(super) fn setuser(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 pub(super) fn setuser_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
     let name = args.at(2);
-    let users = Users::new(vec![shared::find_or_create(cx.server, cx.entries, name)?], b"");
+    // The entry of a user has only the names of its roles, so their rules do not matter here.
+    let roles = cx.entries.keys().filter(|name| role::plain_name(name).is_some());
+    let roles = roles.map(|name| User::new(name, cx.server.acl_context()));
+    let user = shared::find_or_create(cx.server, cx.entries, name)?;
+    let users = Users::new(roles.chain([user]).collect(), b"");
     set_user(cx.server, &users, args)?;
     let user = users.get(name).expect("the user has just been set");
     cx.entries.insert(Blob::new(name), shared::encode(cx.server, &user)?);
@@ -49,6 +60,39 @@ pub(super) fn deluser(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn deluser_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
     let deleted_users = delete_users(args, |name| cx.entries.remove(name).is_some())?;
     cx.reply.len_int(deleted_users.len());
+    Ok(())
+}
+
+pub(super) fn setrole(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let rules = Vec::from_iter(args.iter().skip(3));
+    let revocations = cx.server.users.set_role(args.at(2), &rules, cx.server.acl_context())?;
+    disconnect_clients(cx, &ReloadOutcome { revocations, deleted_users: Vec::new() });
+    cx.reply.ok();
+    Ok(())
+}
+
+pub(super) fn setrole_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
+    let (name, rules) = (args.at(2), Vec::from_iter(args.iter().skip(3)));
+    let old = shared::find_or_create(cx.server, cx.entries, &role::stored_name(name))?;
+    let users = Users::new(vec![old], b"");
+    users.set_role(name, &rules, cx.server.acl_context())?;
+    let role = users.role(name).expect("the role has just been set");
+    cx.entries.insert(Blob::new(&role.name), shared::encode(cx.server, &role)?);
+    cx.reply.ok();
+    Ok(())
+}
+
+pub(super) fn delrole(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let names = args.iter().skip(2).map(Vec::from).collect();
+    cx.reply.len_int(cx.server.users.delete_roles(&names)?);
+    Ok(())
+}
+
+pub(super) fn delrole_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
+    let names = args.iter().skip(2).map(Vec::from).collect();
+    let users = Users::new(shared::decode_all(cx.server, cx.entries)?, b"");
+    cx.reply.len_int(users.delete_roles(&names)?);
+    cx.entries.retain(|name, _| role::plain_name(name).is_none_or(|it| !names.contains(it)));
     Ok(())
 }
 
@@ -71,6 +115,8 @@ pub(super) fn load_shared(cx: &mut SharedCx<'_>, _args: &Args<'_>) -> CommandRes
         user.creation_id = shared::find_or_create(cx.server, &old, &user.name)?.creation_id;
         cx.entries.insert(Blob::new(&user.name), shared::encode(cx.server, &user)?);
     }
+    // The default user may have been kept with a role that the file lacks.
+    role::resolve_all(&mut shared::decode_all(cx.server, cx.entries)?)?;
     cx.reply.ok();
     Ok(())
 }
@@ -103,8 +149,7 @@ fn set_user(
         return Err(CommandError::err("Usernames can't contain spaces or null characters"));
     }
     let rules: Vec<&[u8]> = args.from(3).iter().collect();
-    let changed = users.set_user(name, &rules, server.acl_context());
-    changed.map_err(|error| CommandError::text(error.to_string()))
+    Ok(users.set_user(name, &rules, server.acl_context())?)
 }
 
 /// Returns the names for which `delete` returned `true`.
@@ -116,7 +161,8 @@ fn delete_users(
     if names.iter().any(|name| name == DEFAULT_USER.as_bytes()) {
         return Err(CommandError::err("The 'default' user cannot be removed"));
     }
-    Ok(names.iter().filter(|name| delete(name)).map(<[u8]>::to_vec).collect())
+    let users = names.iter().filter(|name| role::plain_name(name).is_none());
+    Ok(users.filter(|name| delete(name)).map(<[u8]>::to_vec).collect())
 }
 
 fn read_users(server: &Server) -> Result<Vec<User>, CommandError> {
@@ -124,8 +170,10 @@ fn read_users(server: &Server) -> Result<Vec<User>, CommandError> {
     if file.is_empty() {
         return Err(no_acl_file_error(server));
     }
-    read_file(&file.path(), &file.string(), server.acl_context())
-        .map_err(|error| CommandError::text(error.to_string()))
+    let mut users = read_file(&file.path(), &file.string(), server.acl_context())
+        .map_err(|error| CommandError::text(error.to_string()))?;
+    role::resolve_all(&mut users)?;
+    Ok(users)
 }
 
 /// Closes the affected connections. The calling client receives its reply first.

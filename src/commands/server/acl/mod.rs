@@ -18,6 +18,7 @@ const USER_FLAGS: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STA
 const ADMIN_FLAGS: Flags = USER_FLAGS.union(Flags::ADMIN);
 
 const USERNAME: Arg = Arg::string("username");
+const ROLENAME: Arg = Arg::string("rolename");
 const ALL_NODES_TIPS: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 const PER_USER_COMPLEXITY: &str = "O(N). Where N is the number of configured users.";
 
@@ -30,15 +31,19 @@ static ACL: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(2),
     subcommands: &[
         &ACL_CAT,
+        &ACL_DELROLE,
         &ACL_DELUSER,
         &ACL_DRYRUN,
         &ACL_GENPASS,
+        &ACL_GETROLE,
         &ACL_GETUSER,
         &ACL_HELP,
         &ACL_LIST,
         &ACL_LOAD,
         &ACL_LOG,
+        &ACL_ROLES,
         &ACL_SAVE,
+        &ACL_SETROLE,
         &ACL_SETUSER,
         &ACL_USERS,
         &ACL_WHOAMI,
@@ -56,6 +61,22 @@ static ACL_CAT: CommandSpec = CommandSpec {
     flags: USER_FLAGS,
     args: &[Arg::string("category").optional()],
     run: Run::Local(cat),
+    ..CommandSpec::DEFAULT
+};
+
+static ACL_DELROLE: CommandSpec = CommandSpec {
+    name: "delrole",
+    summary: "Deletes roles that no user has.",
+    since: "9.2.0",
+    complexity: PER_USER_COMPLEXITY,
+    group: Group::Server,
+    arity: Arity::AtLeast(3),
+    flags: ADMIN_FLAGS,
+    args: &[ROLENAME.multiple()],
+    tips: ALL_NODES_TIPS,
+    shared: Some(SharedEdit::users(change::delrole_shared)),
+    is_secret: Some(|_, index| index >= 2),
+    run: Run::Exclusive(change::delrole),
     ..CommandSpec::DEFAULT
 };
 
@@ -98,6 +119,20 @@ static ACL_GENPASS: CommandSpec = CommandSpec {
     flags: USER_FLAGS,
     args: &[Arg::integer("bits").optional()],
     run: Run::Local(genpass),
+    ..CommandSpec::DEFAULT
+};
+
+static ACL_GETROLE: CommandSpec = CommandSpec {
+    name: "getrole",
+    summary: "Returns the permissions and the users of a role.",
+    since: "9.2.0",
+    complexity: PER_USER_COMPLEXITY,
+    group: Group::Server,
+    arity: Arity::Exactly(3),
+    flags: ADMIN_FLAGS,
+    args: &[ROLENAME],
+    is_secret: Some(|_, index| index >= 2),
+    run: Run::Local(describe::getrole),
     ..CommandSpec::DEFAULT
 };
 
@@ -172,6 +207,18 @@ static ACL_LOG: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
+static ACL_ROLES: CommandSpec = CommandSpec {
+    name: "roles",
+    summary: "Returns the names of all roles.",
+    since: "9.2.0",
+    complexity: PER_USER_COMPLEXITY,
+    group: Group::Server,
+    arity: Arity::Exactly(2),
+    flags: ADMIN_FLAGS,
+    run: Run::Local(describe::roles),
+    ..CommandSpec::DEFAULT
+};
+
 static ACL_SAVE: CommandSpec = CommandSpec {
     name: "save",
     summary: "Writes all users to the ACL file.",
@@ -182,6 +229,22 @@ static ACL_SAVE: CommandSpec = CommandSpec {
     flags: ADMIN_FLAGS,
     tips: ALL_NODES_TIPS,
     run: Run::Local(change::save),
+    ..CommandSpec::DEFAULT
+};
+
+static ACL_SETROLE: CommandSpec = CommandSpec {
+    name: "setrole",
+    summary: "Creates a role or modifies its rules.",
+    since: "9.2.0",
+    complexity: PER_USER_COMPLEXITY,
+    group: Group::Server,
+    arity: Arity::AtLeast(3),
+    flags: ADMIN_FLAGS,
+    args: &[ROLENAME, Arg::string("rule").optional().multiple()],
+    tips: ALL_NODES_TIPS,
+    shared: Some(SharedEdit::users(change::setrole_shared)),
+    is_secret: Some(|_, index| index >= 2),
+    run: Run::Exclusive(change::setrole),
     ..CommandSpec::DEFAULT
 };
 
@@ -315,12 +378,16 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         &[
             "CAT [<category>]",
             "    List the ACL categories, or the commands in one category.",
+            "DELROLE <rolename> [<rolename> ...]",
+            "    Delete roles that no user has.",
             "DELUSER <username> [<username> ...]",
             "    Delete users and close their connections.",
             "DRYRUN <username> <command> [<arg> ...]",
             "    Check whether a user may run a command, without executing it.",
             "GENPASS [<bits>]",
             "    Generate a secure random password of <bits> bits (default: 256).",
+            "GETROLE <rolename>",
+            "    Return the permissions and the users of a role.",
             "GETUSER <username>",
             "    Return the flags, password hashes and permissions of a user.",
             "LIST",
@@ -329,8 +396,12 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
             "    Replace all users with those in the ACL file.",
             "LOG [<count> | RESET]",
             "    Return or clear the log of denied commands and failed authentications.",
+            "ROLES",
+            "    Return the names of all roles.",
             "SAVE",
             "    Write all users to the ACL file.",
+            "SETROLE <rolename> [<rule> ...]",
+            "    Create a role or modify its rules.",
             "SETUSER <username> <rule> [<rule> ...]",
             "    Create a user or modify its rules.",
             "USERS",
