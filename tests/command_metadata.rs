@@ -9,7 +9,13 @@ type Row = BTreeMap<&'static str, &'static str>;
 
 /// Commands that Valkey does not have, each with the server that introduced it.
 const NOT_IN_VALKEY: &[(&str, &str)] = &[
+    ("acl|delrole", "Valkey 9.2"),
+    ("acl|getrole", "Valkey 9.2"),
+    ("acl|roles", "Valkey 9.2"),
+    ("acl|setrole", "Valkey 9.2"),
+    ("bitrangeintarray", "Redis 8.12"),
     ("blmovem", "Redis 8.10"),
+    ("bzmove", "Redis 8.12"),
     ("client|trace", "Tsubame"),
     ("cluster|consistency", "Tsubame"),
     ("cluster|members", "Tsubame"),
@@ -61,6 +67,8 @@ const NOT_IN_VALKEY: &[(&str, &str)] = &[
     ("xdelex", "Redis 8.2"),
     ("xidmprecord", "Redis 8.6"),
     ("xnack", "Redis 8.8"),
+    ("zmove", "Redis 8.12"),
+    ("zmovemember", "Redis 8.12"),
 ];
 
 fn reference_table() -> BTreeMap<String, Row> {

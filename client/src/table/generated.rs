@@ -18,15 +18,19 @@ pub(crate) mod commands {
 
     pub(crate) static ACL: CommandInfo = CommandInfo { name: "ACL", encoded: b"$3\r\nACL\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_CAT: CommandInfo = CommandInfo { name: "ACL CAT", encoded: b"$3\r\nACL\r\n$3\r\nCAT\r\n", words: 2, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ACL_DELROLE: CommandInfo = CommandInfo { name: "ACL DELROLE", encoded: b"$3\r\nACL\r\n$7\r\nDELROLE\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::AllNodes, response: ResponsePolicy::AllSucceeded };
     pub(crate) static ACL_DELUSER: CommandInfo = CommandInfo { name: "ACL DELUSER", encoded: b"$3\r\nACL\r\n$7\r\nDELUSER\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::AllNodes, response: ResponsePolicy::AllSucceeded };
     pub(crate) static ACL_DRYRUN: CommandInfo = CommandInfo { name: "ACL DRYRUN", encoded: b"$3\r\nACL\r\n$6\r\nDRYRUN\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_GENPASS: CommandInfo = CommandInfo { name: "ACL GENPASS", encoded: b"$3\r\nACL\r\n$7\r\nGENPASS\r\n", words: 2, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ACL_GETROLE: CommandInfo = CommandInfo { name: "ACL GETROLE", encoded: b"$3\r\nACL\r\n$7\r\nGETROLE\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_GETUSER: CommandInfo = CommandInfo { name: "ACL GETUSER", encoded: b"$3\r\nACL\r\n$7\r\nGETUSER\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_HELP: CommandInfo = CommandInfo { name: "ACL HELP", encoded: b"$3\r\nACL\r\n$4\r\nHELP\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_LIST: CommandInfo = CommandInfo { name: "ACL LIST", encoded: b"$3\r\nACL\r\n$4\r\nLIST\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_LOAD: CommandInfo = CommandInfo { name: "ACL LOAD", encoded: b"$3\r\nACL\r\n$4\r\nLOAD\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_LOG: CommandInfo = CommandInfo { name: "ACL LOG", encoded: b"$3\r\nACL\r\n$3\r\nLOG\r\n", words: 2, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ACL_ROLES: CommandInfo = CommandInfo { name: "ACL ROLES", encoded: b"$3\r\nACL\r\n$5\r\nROLES\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_SAVE: CommandInfo = CommandInfo { name: "ACL SAVE", encoded: b"$3\r\nACL\r\n$4\r\nSAVE\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::AllNodes, response: ResponsePolicy::AllSucceeded };
+    pub(crate) static ACL_SETROLE: CommandInfo = CommandInfo { name: "ACL SETROLE", encoded: b"$3\r\nACL\r\n$7\r\nSETROLE\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::AllNodes, response: ResponsePolicy::AllSucceeded };
     pub(crate) static ACL_SETUSER: CommandInfo = CommandInfo { name: "ACL SETUSER", encoded: b"$3\r\nACL\r\n$7\r\nSETUSER\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::AllNodes, response: ResponsePolicy::AllSucceeded };
     pub(crate) static ACL_USERS: CommandInfo = CommandInfo { name: "ACL USERS", encoded: b"$3\r\nACL\r\n$5\r\nUSERS\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ACL_WHOAMI: CommandInfo = CommandInfo { name: "ACL WHOAMI", encoded: b"$3\r\nACL\r\n$6\r\nWHOAMI\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -70,6 +74,7 @@ pub(crate) mod commands {
     pub(crate) static BITFIELD_RO: CommandInfo = CommandInfo { name: "BITFIELD_RO", encoded: b"$11\r\nBITFIELD_RO\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITOP: CommandInfo = CommandInfo { name: "BITOP", encoded: b"$5\r\nBITOP\r\n", words: 1, arity: -4, keys: range(2, -1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITPOS: CommandInfo = CommandInfo { name: "BITPOS", encoded: b"$6\r\nBITPOS\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BITRANGEINTARRAY: CommandInfo = CommandInfo { name: "BITRANGEINTARRAY", encoded: b"$16\r\nBITRANGEINTARRAY\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BITROAROP: CommandInfo = CommandInfo { name: "BITROAROP", encoded: b"$9\r\nBITROAROP\r\n", words: 1, arity: -4, keys: range(2, -1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLESS: CommandInfo = CommandInfo { name: "BLESS", encoded: b"$5\r\nBLESS\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BLESS_CLEAR: CommandInfo = CommandInfo { name: "BLESS CLEAR", encoded: b"$5\r\nBLESS\r\n$5\r\nCLEAR\r\n", words: 2, arity: 4, keys: range(2, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -83,6 +88,7 @@ pub(crate) mod commands {
     pub(crate) static BLPOP: CommandInfo = CommandInfo { name: "BLPOP", encoded: b"$5\r\nBLPOP\r\n", words: 1, arity: -3, keys: range(1, -2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BRPOP: CommandInfo = CommandInfo { name: "BRPOP", encoded: b"$5\r\nBRPOP\r\n", words: 1, arity: -3, keys: range(1, -2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BRPOPLPUSH: CommandInfo = CommandInfo { name: "BRPOPLPUSH", encoded: b"$10\r\nBRPOPLPUSH\r\n", words: 1, arity: 4, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static BZMOVE: CommandInfo = CommandInfo { name: "BZMOVE", encoded: b"$6\r\nBZMOVE\r\n", words: 1, arity: -5, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BZMPOP: CommandInfo = CommandInfo { name: "BZMPOP", encoded: b"$6\r\nBZMPOP\r\n", words: 1, arity: -5, keys: counted(2, 1, 0), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BZPOPMAX: CommandInfo = CommandInfo { name: "BZPOPMAX", encoded: b"$8\r\nBZPOPMAX\r\n", words: 1, arity: -3, keys: range(1, -2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static BZPOPMIN: CommandInfo = CommandInfo { name: "BZPOPMIN", encoded: b"$8\r\nBZPOPMIN\r\n", words: 1, arity: -3, keys: range(1, -2, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -219,6 +225,7 @@ pub(crate) mod commands {
     pub(crate) static FT_AGGREGATE: CommandInfo = CommandInfo { name: "FT.AGGREGATE", encoded: b"$12\r\nFT.AGGREGATE\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_ALIASADD: CommandInfo = CommandInfo { name: "FT.ALIASADD", encoded: b"$11\r\nFT.ALIASADD\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_ALIASDEL: CommandInfo = CommandInfo { name: "FT.ALIASDEL", encoded: b"$11\r\nFT.ALIASDEL\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static FT_ALIASLIST: CommandInfo = CommandInfo { name: "FT.ALIASLIST", encoded: b"$12\r\nFT.ALIASLIST\r\n", words: 1, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_ALIASUPDATE: CommandInfo = CommandInfo { name: "FT.ALIASUPDATE", encoded: b"$14\r\nFT.ALIASUPDATE\r\n", words: 1, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_ALTER: CommandInfo = CommandInfo { name: "FT.ALTER", encoded: b"$8\r\nFT.ALTER\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static FT_CONFIG: CommandInfo = CommandInfo { name: "FT.CONFIG", encoded: b"$9\r\nFT.CONFIG\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -547,8 +554,12 @@ pub(crate) mod commands {
     pub(crate) static TS_MGET: CommandInfo = CommandInfo { name: "TS.MGET", encoded: b"$7\r\nTS.MGET\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_MRANGE: CommandInfo = CommandInfo { name: "TS.MRANGE", encoded: b"$9\r\nTS.MRANGE\r\n", words: 1, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_MREVRANGE: CommandInfo = CommandInfo { name: "TS.MREVRANGE", encoded: b"$12\r\nTS.MREVRANGE\r\n", words: 1, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_NRANGE: CommandInfo = CommandInfo { name: "TS.NRANGE", encoded: b"$9\r\nTS.NRANGE\r\n", words: 1, arity: -5, keys: counted(1, 1, 0), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_NREVRANGE: CommandInfo = CommandInfo { name: "TS.NREVRANGE", encoded: b"$12\r\nTS.NREVRANGE\r\n", words: 1, arity: -5, keys: counted(1, 1, 0), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_QUERYINDEX: CommandInfo = CommandInfo { name: "TS.QUERYINDEX", encoded: b"$13\r\nTS.QUERYINDEX\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_QUERYLABELS: CommandInfo = CommandInfo { name: "TS.QUERYLABELS", encoded: b"$14\r\nTS.QUERYLABELS\r\n", words: 1, arity: -2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_RANGE: CommandInfo = CommandInfo { name: "TS.RANGE", encoded: b"$8\r\nTS.RANGE\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static TS_READ: CommandInfo = CommandInfo { name: "TS.READ", encoded: b"$7\r\nTS.READ\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::BLOCKING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_REVRANGE: CommandInfo = CommandInfo { name: "TS.REVRANGE", encoded: b"$11\r\nTS.REVRANGE\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TS_SHARDQUERY: CommandInfo = CommandInfo { name: "TS.SHARDQUERY", encoded: b"$13\r\nTS.SHARDQUERY\r\n", words: 1, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TTL: CommandInfo = CommandInfo { name: "TTL", encoded: b"$3\r\nTTL\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -612,6 +623,8 @@ pub(crate) mod commands {
     pub(crate) static ZINTERCARD: CommandInfo = CommandInfo { name: "ZINTERCARD", encoded: b"$10\r\nZINTERCARD\r\n", words: 1, arity: -3, keys: counted(1, 1, 0), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ZINTERSTORE: CommandInfo = CommandInfo { name: "ZINTERSTORE", encoded: b"$11\r\nZINTERSTORE\r\n", words: 1, arity: -4, keys: counted(2, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ZLEXCOUNT: CommandInfo = CommandInfo { name: "ZLEXCOUNT", encoded: b"$9\r\nZLEXCOUNT\r\n", words: 1, arity: 4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ZMOVE: CommandInfo = CommandInfo { name: "ZMOVE", encoded: b"$5\r\nZMOVE\r\n", words: 1, arity: -4, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static ZMOVEMEMBER: CommandInfo = CommandInfo { name: "ZMOVEMEMBER", encoded: b"$11\r\nZMOVEMEMBER\r\n", words: 1, arity: -6, keys: range(1, 2, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ZMPOP: CommandInfo = CommandInfo { name: "ZMPOP", encoded: b"$5\r\nZMPOP\r\n", words: 1, arity: -4, keys: counted(1, 1, 0), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ZMSCORE: CommandInfo = CommandInfo { name: "ZMSCORE", encoded: b"$7\r\nZMSCORE\r\n", words: 1, arity: -3, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static ZPOPMAX: CommandInfo = CommandInfo { name: "ZPOPMAX", encoded: b"$7\r\nZPOPMAX\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -641,15 +654,19 @@ pub(crate) mod commands {
 pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::ACL,
     &commands::ACL_CAT,
+    &commands::ACL_DELROLE,
     &commands::ACL_DELUSER,
     &commands::ACL_DRYRUN,
     &commands::ACL_GENPASS,
+    &commands::ACL_GETROLE,
     &commands::ACL_GETUSER,
     &commands::ACL_HELP,
     &commands::ACL_LIST,
     &commands::ACL_LOAD,
     &commands::ACL_LOG,
+    &commands::ACL_ROLES,
     &commands::ACL_SAVE,
+    &commands::ACL_SETROLE,
     &commands::ACL_SETUSER,
     &commands::ACL_USERS,
     &commands::ACL_WHOAMI,
@@ -693,6 +710,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::BITFIELD_RO,
     &commands::BITOP,
     &commands::BITPOS,
+    &commands::BITRANGEINTARRAY,
     &commands::BITROAROP,
     &commands::BLESS,
     &commands::BLESS_CLEAR,
@@ -706,6 +724,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::BLPOP,
     &commands::BRPOP,
     &commands::BRPOPLPUSH,
+    &commands::BZMOVE,
     &commands::BZMPOP,
     &commands::BZPOPMAX,
     &commands::BZPOPMIN,
@@ -842,6 +861,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::FT_AGGREGATE,
     &commands::FT_ALIASADD,
     &commands::FT_ALIASDEL,
+    &commands::FT_ALIASLIST,
     &commands::FT_ALIASUPDATE,
     &commands::FT_ALTER,
     &commands::FT_CONFIG,
@@ -1170,8 +1190,12 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::TS_MGET,
     &commands::TS_MRANGE,
     &commands::TS_MREVRANGE,
+    &commands::TS_NRANGE,
+    &commands::TS_NREVRANGE,
     &commands::TS_QUERYINDEX,
+    &commands::TS_QUERYLABELS,
     &commands::TS_RANGE,
+    &commands::TS_READ,
     &commands::TS_REVRANGE,
     &commands::TS_SHARDQUERY,
     &commands::TTL,
@@ -1235,6 +1259,8 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::ZINTERCARD,
     &commands::ZINTERSTORE,
     &commands::ZLEXCOUNT,
+    &commands::ZMOVE,
+    &commands::ZMOVEMEMBER,
     &commands::ZMPOP,
     &commands::ZMSCORE,
     &commands::ZPOPMAX,

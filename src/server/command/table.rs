@@ -48,6 +48,8 @@ impl SingleKey {
             return None;
         };
         match (keys.begin, keys.find) {
+            // The fast path cannot block a client.
+            _ if spec.flags.intersects(Flags::BLOCKING) => None,
             (BeginSearch::Index(index), FindKeys::Range { last: 0, .. }) => {
                 Some(Self { index, args_max: usize::MAX })
             }
@@ -92,7 +94,7 @@ impl Command {
     /// Returns `true` if the command has a handler and accepts this number of arguments.
     #[inline]
     pub fn accepts(&self, args: &Args<'_>) -> bool {
-        self.spec.arity.accepts(args.len()) && !matches!(self.spec.run, Run::Container)
+        self.spec.accepts(args) && !matches!(self.spec.run, Run::Container)
     }
 
     /// Returns the container of a subcommand, and otherwise the command itself.

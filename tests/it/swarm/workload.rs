@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | `list:N`, `set:N` | ids of single-command writes; LMOVEM moves them between the lists |
 //! | `hash:N` | ids as fields; the value is the field's expiry time, or -1 |
-//! | `zset:N` | ids as members, each with itself as the score |
+//! | `zset:N` | ids as members, each with itself as the score; ZMOVE moves them between the sets |
 //! | `json` | ids in the array `list`, and as members of the object `map` |
 //! | `array` | ids at consecutive indexes |
 //! | `vectors` | ids as elements, each with itself as the attribute; element 0 comes and goes |
@@ -178,6 +178,13 @@ impl<'a> Workload<'a> {
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
             4 | 5 if has(Feature::Multi) => self.transfer_by_multi(group),
             6 if has(Feature::Scripts) => self.transfer_by_script(group),
+            7 if has(Feature::Blocking)
+                && has(Feature::TimeSeries)
+                && self.rng.random_bool(0.3) =>
+            {
+                let command = time_series::follow(self.plan, group, &mut self.rng);
+                self.send(group, &[command]);
+            }
             7 if has(Feature::Blocking) => self.use_queue(group),
             8 if has(Feature::Eviction) => self.fill_cache(group),
             9 if has(Feature::Expiry) => self.set_brief_key(group),
@@ -194,6 +201,7 @@ impl<'a> Workload<'a> {
             15 if has(Feature::Streams) => self.consume_stream(group),
             16 if has(Feature::Hashes) && has(Feature::Expiry) => self.set_brief_elements(group),
             17 => self.write_pipeline(group),
+            18 if has(Feature::SortedSets) && self.rng.random() => self.move_members(group),
             18 if has(Feature::ListMoves) => self.move_list_elements(group),
             19 if has(Feature::Streams) && has(Feature::StreamIds) => {
                 let stream = self.plan.key(group, "stream");
@@ -423,8 +431,22 @@ impl<'a> Workload<'a> {
             commands.push(command!["INCRBY", to, id]);
         }
         commands.push(command!["INCR", count]);
-        let reply = self.transaction(group, commands);
+        let expected = if self.rng.random_bool(0.3) { self.read_count(group) } else { None };
+        let conditions = expected.map(|it| command!["IFEQ", count, it]).unwrap_or_default();
+        let mut reply = self.transaction_if(group, commands, conditions);
+        match (&reply, expected) {
+            (Some(Reply::NullArray), Some(_)) => reply = Some(Reply::Error("IFEQ".into())),
+            (Some(Reply::Array(replies)), Some(old)) => {
+                assert_eq!(replies.last(), Some(&Reply::Int(old + 1)), "{count} was not {old}");
+            }
+            _ => {}
+        }
         self.record(id, reply.as_ref());
+    }
+
+    fn read_count(&mut self, group: usize) -> Option<i64> {
+        let replies = self.send(group, &[command!["GET", self.plan.key(group, "count")]])?;
+        text(&replies[0]).parse().ok()
     }
 
     fn transfer_by_script(&mut self, group: usize) {
@@ -459,6 +481,24 @@ impl<'a> Workload<'a> {
         };
         let options = command![selector, self.rng.random_range(1..12), order];
         self.send(group, &[[head, options].concat()]);
+    }
+
+    /// Moves ids between sorted sets.
+    fn move_members(&mut self, group: usize) {
+        let [source, target] = [(); 2].map(|()| self.any_key(group, "zset", SORTED_SETS));
+        let (count, recent) = (self.rng.random_range(1..200), new_id().saturating_sub(100));
+        let command = match self.rng.random_range(0..4) {
+            0 => command!["ZMOVE", source, target, "BYSCORE", recent, "+inf"],
+            1 => {
+                let ids = (recent..recent + count).map(|id| id.to_string()).collect();
+                [command!["ZMOVEMEMBER", source, target, "NX", "MEMBERS", count], ids].concat()
+            }
+            2 if self.plan.has(Feature::Blocking) => {
+                command!["BZMOVE", source, target, "MAX", 0.01, "COUNT", count]
+            }
+            _ => command!["ZMOVE", source, target, "MIN", "COUNT", count],
+        };
+        self.send(group, &[command]);
     }
 
     fn fill_cache(&mut self, group: usize) {
@@ -534,14 +574,23 @@ impl<'a> Workload<'a> {
     }
 
     /// Runs commands in MULTI and returns the reply of EXEC, or `None` if the connection failed.
-    fn transaction(&mut self, group: usize, mut commands: Vec<Command>) -> Option<Reply> {
+    fn transaction(&mut self, group: usize, commands: Vec<Command>) -> Option<Reply> {
+        self.transaction_if(group, commands, Vec::new())
+    }
+
+    fn transaction_if(
+        &mut self,
+        group: usize,
+        mut commands: Vec<Command>,
+        conditions: Vec<String>,
+    ) -> Option<Reply> {
         // MULTI is not pipelined: if it were refused, the commands would run one by one.
         let port = self.router.owner(group);
         let reply = self.send_via(port, group, &[command!["MULTI"]])?.pop()?;
         if matches!(reply, Reply::Error(_)) {
             return Some(reply);
         }
-        commands.push(command!["EXEC"]);
+        commands.push([command!["EXEC"], conditions].concat());
         self.send_via(port, group, &commands)?.pop()
     }
 
