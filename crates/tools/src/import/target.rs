@@ -403,7 +403,9 @@ pub(super) async fn count_evictions(target: &Deployment) -> Result<u64> {
 pub(super) async fn check_no_loss(target: &Deployment, evictions: u64) -> Result<()> {
     target.check_unchanged().await?;
     if count_evictions(target).await? != evictions {
-        return Err(Error::Other("the target has evicted keys; raise its maxmemory".to_owned()));
+        return Err(Error::Other(
+            "the target has evicted keys; raise its maxmemory or database-limits".to_owned(),
+        ));
     }
     Ok(())
 }
@@ -418,6 +420,10 @@ fn expires_by(dump: &Dump, time_ms: u64) -> bool {
 }
 
 pub(super) fn write_error(name: &[u8], error: &dyn std::fmt::Display) -> Error {
-    let hint = if error.to_string().contains("OOM") { " Raise the target's maxmemory" } else { "" };
+    let hint = match error.to_string() {
+        text if text.contains("'maxmemory' of database") => " Raise the target's database-limits",
+        text if text.contains("OOM") => " Raise the target's maxmemory",
+        _ => "",
+    };
     Error::Other(format!("cannot write the key \"{}\": {error}{hint}", name.escape_ascii()))
 }
