@@ -22,7 +22,7 @@ use crate::server::command::Stop;
 const PENDING_DIVISOR: u64 = 8;
 const STRICT_PENDING_DIVISOR: u64 = 64;
 const PENDING_BYTES_MIN: u64 = 256 << 10;
-/// Fewer pending bytes would not pay for the first dictionary.
+/// Fewer pending bytes would not pay for the first dictionary. A quota does not count that.
 const FIRST_DICTIONARY_BYTES_MIN: u64 = 1 << 20;
 /// Each free byte allows this many more, which spreads the work over the writes that fill a server.
 const PENDING_PER_FREE_BYTE: u64 = 3;
@@ -168,7 +168,7 @@ impl Executor {
             Some(db) => store.totals.pending_bytes(db),
         };
         match pending.saturating_sub(limit.pending_bytes) {
-            debt @ 1.. if store.compaction.dictionaries.generation() == 0 => {
+            debt @ 1.. if limit.db.is_none() && store.compaction.dictionaries.generation() == 0 => {
                 debt.min(pending.saturating_sub(FIRST_DICTIONARY_BYTES_MIN))
             }
             debt => debt,

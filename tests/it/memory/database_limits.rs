@@ -304,6 +304,12 @@ fn data_that_fits_only_compressed_survives_a_restart_and_a_failover() {
 }
 
 #[test]
+fn small_quota_is_worth_the_first_dictionary() {
+    let server = Server::start(&["--database-limits", "0 maxmemory 512kb"]);
+    assert_eq!(write(&mut server.client(), "key", 900, &[]), 900);
+}
+
+#[test]
 fn commands_above_the_rate_wait() {
     let server = Server::start(&["--threads", "2", "--database-limits", "1 rate 2000"]);
     let script = vec!["EVAL", "for n = 1, 400 do redis.call('incr', 'n') end", "0"];
