@@ -2,6 +2,8 @@
 
 import time
 
+import redis
+
 from .. import WAIT_SECONDS, require
 from ..model import Message
 from .base import Application, Endpoint
@@ -95,7 +97,13 @@ class Orders(Application):
             self.fetch(consumer, count=3, block=10)
 
     def read(self, consumer: str, position: str, **options) -> list[bytes]:
-        reply = self.client.xreadgroup(self.GROUP, consumer, {self.KEY: position}, **options)
+        try:
+            reply = self.client.xreadgroup(self.GROUP, consumer, {self.KEY: position}, **options)
+        except redis.ConnectionError:
+            # See findings/redis-py-dead-default-node.sh.
+            if isinstance(self.client, redis.RedisCluster):
+                self.client.replace_default_node()
+            raise
         entries = reply[0][1] if reply else []
         for entry, fields in entries:
             order = fields.get(b"order", b"").decode()
