@@ -23,7 +23,9 @@ from run import CANDIDATE_OPTIONS, HERE, default_cache
 # `test_name_*`. A name that selects nothing is an error.
 COMMANDS = {
     "test_commands.py": [
-        "bitrangeintarray",
+        "bitrangeintarray", "bless",
+        "saddex", "sexpire", "sexpireat", "sexpiretime", "spersist", "spexpire", "spexpireat", "sttl",
+        "set_member",
         "lmovem", "blmovem",
         "sdiffcard", "sunioncard",
         "zmove", "bzmove", "zmovemember",
