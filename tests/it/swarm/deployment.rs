@@ -425,9 +425,10 @@ fn cluster_is_stable(port: u16) -> Result<(), String> {
     if !is_async && !has_state("serving") && !has_state("in-sync") {
         return Err(format!("the node on port {port} is not in sync: {state}"));
     }
-    let jobs = reply("CLUSTER GETSLOTMIGRATIONS");
+    // Only the first list has an import that the source has not started yet.
+    let jobs = reply("CLUSTER MIGRATION STATUS ALL") + &reply("CLUSTER GETSLOTMIGRATIONS");
     let count = |state: &str| jobs.matches(&format!("\"state\", \"{state}")).count();
-    if count("") > count("success") + count("failed") + count("cancelled") {
+    if count("") > ["success", "completed", "failed", "cancel"].map(count).iter().sum() {
         return Err(format!("a slot migration does not end on port {port}: {jobs}"));
     }
     Ok(())
