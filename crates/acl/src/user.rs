@@ -320,11 +320,9 @@ impl User {
 
     /// Returns the database of a user whose selectors allow exactly one.
     pub fn only_database(&self) -> Option<u32> {
-        // A user that has only roles keeps an empty root selector, which allows all databases.
-        let skips_root =
-            self.inherited_count > 0 && self.selectors[0].describe_commands() == b"-@all";
-        let sets: Option<Vec<_>> =
-            self.selectors.iter().skip(skips_root.into()).map(|it| it.databases()).collect();
+        // A user or a role can have an empty root selector, which allows all databases.
+        let used = self.selectors.iter().filter(|it| it.describe_commands() != b"-@all");
+        let sets: Option<Vec<_>> = used.map(|it| it.databases()).collect();
         let mut numbers = sets?.into_iter().flatten().copied();
         numbers.next().filter(|first| numbers.all(|number| number == *first))
     }

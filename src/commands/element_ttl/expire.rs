@@ -118,6 +118,7 @@ fn expire_elements<C: Collection>(
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let is_logged = cx.ks.is_logged();
     let is_past = cx.ks.is_already_expired(expires_at_ms);
+    C::check_support(cx)?;
     let mut subkeys = cx.ks.subkeys(C::CLASS);
     C::prepare_write(cx, &key, &names);
     let mut value = cx.ks.write::<C>(&key)?;

@@ -38,6 +38,11 @@ pub(crate) trait Collection: Typed + Default {
     /// Returns the error that has this text for a hash.
     fn error(text: &'static str) -> CommandError;
 
+    /// Checks that a command may give elements an expiry time.
+    fn check_support(_cx: &Cx<'_>) -> Result<(), CommandError> {
+        Ok(())
+    }
+
     /// Runs before a command looks up the key to change the named elements.
     fn prepare_write(_cx: &mut Cx<'_>, _key: &Key<'_>, _names: &Args<'_>) {}
 

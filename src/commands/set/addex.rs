@@ -50,7 +50,10 @@ fn saddex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let ttl = match expiry {
         Expiry::Unspecified => Ttl::Clear,
         Expiry::Keyword => Ttl::Keep,
-        Expiry::Time(format, time) => Ttl::At(format.parse_expiry_ms(cx, time)?),
+        Expiry::Time(format, time) => {
+            Set::check_support(cx)?;
+            Ttl::At(format.parse_expiry_ms(cx, time)?)
+        }
     };
     let key = cx.ks.key(args.at(1));
     cx.ks.expire_members(&key, names.iter());

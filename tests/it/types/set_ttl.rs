@@ -176,6 +176,9 @@ fn older_formats_are_refused_only_while_a_member_has_a_ttl() {
     for format in ["redis10", "redis12", "redis14", "valkey80"] {
         run(client, &format!("CONFIG SET rdb-format {format}"));
         assert!(call(client, "SAVE").starts_with("-ERR"), "{format}");
+        for line in ["SADDEX t EX 9 MEMBERS 1 a", "SEXPIRE s 9 MEMBERS 1 a"] {
+            assert!(call(client, line).ends_with("need rdb-format auto"), "{format}");
+        }
     }
     assert!(server.log().contains("set member expiration"));
     run(client, "CONFIG SET rdb-format auto; SAVE; SPERSIST s MEMBERS 1 a; SAVE");
