@@ -135,6 +135,7 @@ impl Round {
     /// Returns how many of the `max` requests from `first` on the limits of their databases allow in
     /// a window.
     #[cold]
+    #[inline(never)]
     fn limit_window(
         &self,
         executor: &mut Executor,

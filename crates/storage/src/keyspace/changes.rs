@@ -174,7 +174,7 @@ impl Keyspace<'_> {
 
     /// Notifies the watching, tracking and blocked clients of a key; usually there are none. Call
     /// this directly for changes that have no keyspace event.
-    #[inline]
+    #[inline(always)]
     pub fn signal_modified(&mut self, key: &Key<'_>) {
         self.invalidate_key(key);
         self.wake_blocked(key);

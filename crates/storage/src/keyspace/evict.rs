@@ -5,8 +5,8 @@
 
 use std::sync::atomic::Ordering;
 
-use rand::Rng;
 use rand::rngs::SmallRng;
+use rand::{Rng, RngCore};
 use smallvec::SmallVec;
 use tsubame_base::shard::ShardSet;
 use tsubame_config::{Config, EvictionRule, MaxmemoryPolicy};
@@ -88,7 +88,8 @@ impl EvictableCounts {
         scope: EvictionScope,
         mut count_latched: impl FnMut(usize) -> Option<(u64, u64)>,
     ) {
-        let published = |shard: usize| store.counts[shard].get(scope.policy.is_volatile());
+        let (counts, volatile) = (&*store.counts, scope.policy.is_volatile());
+        let published = move |shard: usize| counts[shard].get(volatile);
         self.sums.resize(store.counts.len(), 0);
         if scope.has_rules {
             let (mut shards, mut locked) = (ShardSet::EMPTY, 0);
@@ -107,11 +108,12 @@ impl EvictableCounts {
         } else if store.importing.has_any() {
             self.recount(|shard, _| count_latched(shard).map_or(published(shard), |it| it.0));
         } else {
-            self.recount(|shard, _| published(shard));
+            self.recount(move |shard, _| published(shard));
         }
     }
 
     /// `count` receives each shard and its previous count.
+    #[inline(never)]
     fn recount(&mut self, mut count: impl FnMut(usize, u64) -> u64) {
         let (mut sum, mut old_sum, mut largest) = (0, 0, 0);
         for (shard, stored) in self.sums.iter_mut().enumerate() {
@@ -253,13 +255,13 @@ fn is_eligible(config: &Config, db: u16, entry: &Entry) -> bool {
 fn sample_unblessed<'t>(
     table: &'t mut Table<Entry>,
     volatile: bool,
-    rng: &mut SmallRng,
+    mut rng: &mut dyn RngCore,
 ) -> Option<Ref<'t, Entry>> {
     let is_match =
         |entry: &Entry| !entry.is_blessed() && (!volatile || entry.expires_at_ms().is_some());
     let mut found = (0..2 * DENSE_RATIO).find_map(|draws| {
         let is_sparse = volatile && draws >= DENSE_RATIO;
-        let entry = if is_sparse { table.random_expiring(rng) } else { table.random(rng) };
+        let entry = if is_sparse { table.random_expiring(&mut rng) } else { table.random(rng) };
         entry.filter(|it| is_match(it)).map(|it| it.hash())
     });
     let (mut cursor, mut ends) = (cursor_for_hash(rng.random()), 0);
@@ -428,12 +430,13 @@ impl Keyspace<'_> {
     }
 
     /// Like [`Keyspace::sample_table`], if the key counts of the shard include ineligible keys.
+    /// With another type of generator, the compiler still inlines the draws of the common path.
     #[inline(never)]
     fn sample_eligible_table(
         &self,
         shard: usize,
         scope: EvictionScope,
-        rng: &mut impl Rng,
+        rng: &mut dyn RngCore,
     ) -> Option<(u16, TableId, bool)> {
         let parts: SmallVec<[_; 8]> = self.eligible_parts(shard, scope).collect();
         let counts =

@@ -210,6 +210,7 @@ impl Keyspace<'_> {
     }
 
     #[cold]
+    #[inline(never)]
     fn finish_counted_write(&mut self, key: &Key<'_>) {
         let growth = self.command_growth();
         let db = self.db_for_key_mut(self.db, key);

@@ -300,7 +300,7 @@ impl Entry {
     }
 
     /// Returns a lower bound for the expiry times of the fields of a hash or the members of a set.
-    #[inline]
+    #[inline(always)]
     pub fn min_field_expiry_ms(&self) -> Option<u64> {
         match self.obj() {
             Some(Obj::Hash(hash)) => hash.min_expiry_ms(),
