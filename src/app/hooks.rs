@@ -49,7 +49,10 @@ fn register_backlog_hook(server: &Arc<Server>) {
 fn register_database_limits_hooks(server: &Arc<Server>) {
     let weak_server = Arc::downgrade(server);
     server.config.on_change(&["database-limits"], move |config| {
-        config.database_limits.problem_for(config).map_or(Ok(()), Err)?;
+        // `CONFIG SET` has refused this, so it is a shared value. Its other rules must still apply.
+        if let Some(problem) = config.database_limits.problem_for(config) {
+            tracing::warn!("A part of the shared database-limits has no effect here: {problem}");
+        }
         weak_server.upgrade().inspect(|server| server.databases.reset_limits());
         Ok(())
     });

@@ -120,7 +120,11 @@ impl Executor {
     /// Returns `None` without a quota, and for the moment that a `CONFIG SET` takes.
     fn quota(&self, db: u16) -> Option<u64> {
         let config = &self.server.config;
-        config.read_committed(|| config.database_limits.get(db).quota).filter(|quota| *quota > 0)
+        // A shared value can come from a node with other settings.
+        let applies = db < self.store().databases() && !self.store().is_tiered();
+        config
+            .read_committed(|| config.database_limits.get(db).quota)
+            .filter(|quota| applies && *quota > 0)
     }
 
     /// Starts a pass of the scan. Returns the percentage of this cron tick that it needs.
