@@ -327,13 +327,14 @@ impl<'a> Call<'a> {
                 }
             }
         }
-        if let Err(error) = tiering::load(server, &mut ks, client, (command, args), origin) {
-            return (Err(error), None);
-        }
         let can_block = !origin.is_nested() && origin != Origin::Replay;
         let (spec, can_offload) = (command.spec, cost != Cost::Ignored);
         let mut cx =
             Cx { ks, reply, client, server, spec, worker, can_block, can_offload, blocked: None };
+        // Lending the view before it is in the context would make the compiler copy it.
+        if let Err(error) = tiering::load(server, &mut cx.ks, cx.client, (command, args), origin) {
+            return (Err(error), None);
+        }
         (run_in_context(&mut cx, handler, command, args, origin), cx.blocked.take())
     }
 

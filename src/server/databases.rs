@@ -58,6 +58,11 @@ impl DatabaseStates {
         self.0[usize::from(db)].get_or_init(|| Box::new(new()))
     }
 
+    /// Returns `true` if a database has evicted keys since the statistics were reset.
+    pub fn has_evicted(&self, db: u16) -> bool {
+        self.0[usize::from(db)].get().is_some_and(|it| it.evicted_keys.load(Relaxed) > 0)
+    }
+
     /// Forgets what depends on the previous limits.
     pub fn reset_limits(&self) {
         for state in self.0.iter().filter_map(OnceLock::get) {

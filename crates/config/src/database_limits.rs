@@ -48,6 +48,11 @@ impl DatabaseLimits {
         self.limits.load().get(&db).copied().unwrap_or_default()
     }
 
+    /// Returns `true` if a database has `evict all`. Its evictions do not count as a loss of data.
+    pub fn is_cache(&self, db: u16) -> bool {
+        self.get(db).evict == Some(EvictionRule::All)
+    }
+
     /// Returns the limits by database number.
     pub fn all(&self) -> Arc<LimitMap> {
         self.limits.load_full()

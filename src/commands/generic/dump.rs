@@ -15,9 +15,11 @@ use tsubame_types::Limits;
 use tsubame_types::list::{End, List};
 use tsubame_types::listpack::Value;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
+use tsubame_types::set::Set;
 use tsubame_types::stream::UNOWNED;
 
 use crate::commands::cost::{self, copy_steps, offload_if_expensive};
+use crate::commands::element_ttl::Collection;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Outcome, PendingReply, Run, WaitReason, int_arg,
@@ -335,13 +337,16 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         cx.ks.stats.expired_keys.add(cx.identity().select(1, 0));
     } else {
+        let has_member_ttls = matches!(entry.obj(), Some(Obj::Set(set)) if set.is_volatile());
+        if has_member_ttls {
+            Set::check_support(cx)?;
+        }
         let is_portable = rdb::is_portable(args.at(3)) && *payload == *args.at(3);
         propagate_restore(cx, args, &entry, (is_portable, options.is_absolute));
         let old = cx.ks.peek(&key);
         let old_kind = old.map(|old| old.kind());
         entry.set_blessed(options.no_evict || old.is_some_and(|old| old.is_blessed()));
         cx.ks.remove_silently(&key);
-        let has_member_ttls = matches!(entry.obj(), Some(Obj::Set(set)) if set.is_volatile());
         cx.ks.insert_entry(&key, entry);
         if has_member_ttls {
             cx.server.replication.disconnect_replicas_without_member_ttls();

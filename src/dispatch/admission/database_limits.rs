@@ -13,7 +13,7 @@ use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::maintenance::memory::command_may_allocate;
 use crate::server::Server;
-use crate::server::command::{Command, CommandError, CommandResult, Flags, Run, WaitReason};
+use crate::server::command::{Command, CommandError, CommandResult, Flags, Run, Stop, WaitReason};
 
 /// No turn is reserved further ahead. Clients that time out and reconnect would otherwise push the
 /// turns of all others back without a limit.
@@ -60,13 +60,21 @@ pub(super) fn check(call: &mut Call<'_>) -> CommandResult {
     check_quotas(call)
 }
 
-/// Charges the rate for a command of a script, which never waits. If it `may_fail`, also checks the
-/// quota. `script_db` is the database in which the script has started.
+/// What the limits need to know about a running script.
+pub(in crate::dispatch) struct ScriptState {
+    /// The database in which it has started.
+    pub db: u16,
+    pub allows_oom: bool,
+    pub has_written: bool,
+    pub can_roll_back: bool,
+}
+
+/// Charges the rate for a command of a script, which never waits, and checks the quota. A refusal
+/// never leaves a part of the script's writes behind.
 #[cold]
 pub(in crate::dispatch) fn check_in_script(
     call: &mut Call<'_>,
-    script_db: u16,
-    may_fail: bool,
+    ScriptState { db: script_db, allows_oom, has_written, can_roll_back }: ScriptState,
 ) -> CommandResult {
     let Call { executor, client, command, args, .. } = call;
     let (server, limits) = (&executor.server, &mut client.limits);
@@ -80,14 +88,25 @@ pub(in crate::dispatch) fn check_in_script(
         }
     }
     let own_db = command.flags.intersects(Flags::DENYOOM).then_some(client.db);
-    let Some(db) = destination(server, command, args).or(own_db) else { return Ok(()) };
+    let growing_db = destination(server, command, args).or(own_db);
+    let is_last_chance = command.is_write() && !has_written && !can_roll_back;
+    let Some(db) = growing_db.or(is_last_chance.then_some(client.db)) else { return Ok(()) };
     let is_full = if db == script_db {
         limits.full_db == Some(db)
     } else {
         limits.script_db = Some(db);
         executor.is_database_full(db)
     };
-    if is_full && may_fail { Err(refuse(server, db)) } else { Ok(()) }
+    match has_written {
+        _ if !is_full || allows_oom => Ok(()),
+        false if growing_db.is_some() || executor.is_database_overdrawn(db) => {
+            Err(refuse(server, db))
+        }
+        true if can_roll_back && executor.is_database_overdrawn(db) => {
+            Err(Stop::Reject(Box::new(refuse(server, db))).into())
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns `true` if a command counts towards the rate. Every connection starts in database 0, so

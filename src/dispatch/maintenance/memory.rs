@@ -389,12 +389,40 @@ impl Executor {
 
     pub(super) fn evict_some(&mut self, mut limit: MemoryLimit) -> Relief {
         if !limit.db.map_or_else(|| self.may_evict(), |db| self.may_evict_from(db)) {
-            return self.check_memory_limit(limit)?.map_or(Ok(()), |_| Err(Shortfall::Exhausted));
+            let is_exceeded = self.check_memory_limit(limit, limit.db)?.is_some();
+            return if is_exceeded { Err(Shortfall::Exhausted) } else { Ok(()) };
+        } else if limit.db.is_none()
+            && self.store().importing.has_any()
+            && let Some(relief) = self.evict_from_caches(limit)
+        {
+            return relief;
         }
         limit.bytes += self.tiered_buffer_bytes();
         self.with_sampler(limit.db, |executor, sampler, start| {
             executor.evict_with(sampler, limit, start)
         })
+    }
+
+    /// Makes room for a slot import in the databases with `evict all`, starting with the largest.
+    /// Returns `None` if they have no more keys to evict.
+    #[cold]
+    fn evict_from_caches(&mut self, limit: MemoryLimit) -> Option<Relief> {
+        let (store, limits) = (self.store(), &self.server.config.database_limits);
+        let mut caches = Vec::from_iter(limits.all().range(..store.databases()).map(|it| *it.0));
+        // With tiered storage, most of these keys take almost no memory.
+        caches.retain(|db| limits.is_cache(*db) && self.may_evict_from(*db) && !store.is_tiered());
+        while let Some(&db) = caches.iter().max_by_key(|db| self.store().totals.memory(**db)) {
+            if !self.may_write(BackgroundWriter::Eviction) {
+                return Some(Err(Shortfall::Waiting));
+            }
+            let cycle =
+                |it: &mut Self, sampler: &mut _, start| it.evict_with(sampler, limit, start);
+            match self.with_sampler(Some(db), cycle) {
+                Err(Shortfall::Exhausted) => caches.retain(|other| *other != db),
+                relief => return Some(relief),
+            }
+        }
+        None
     }
 
     /// Runs an eviction cycle for one database or for all. It receives the tick of its start.
@@ -437,7 +465,7 @@ impl Executor {
     fn evict_with(&mut self, sampler: &mut Sampler, limit: MemoryLimit, start: u64) -> Relief {
         let budget_us = budget_us(self.server.config.maxmemory_eviction_tenacity.get());
         let (mut attempts, mut empty_attempts) = (0, 0);
-        while let Some(free_sequence) = self.check_memory_limit(limit)? {
+        while let Some(free_sequence) = self.check_memory_limit(limit, sampler.scope.db)? {
             if self.waits_for_device() {
                 return Err(Shortfall::Waiting);
             }
@@ -479,8 +507,12 @@ impl Executor {
 
     /// Returns the current point in the sequence of frees if the limit is exceeded and eviction may
     /// proceed, or `None` if memory is within the limit. Fails with `Waiting` while memory is being
-    /// freed.
-    fn check_memory_limit(&self, limit: MemoryLimit) -> Result<Option<FreeSequence>, Shortfall> {
+    /// freed. `db` is the only database that would lose keys, if there is one.
+    fn check_memory_limit(
+        &self,
+        limit: MemoryLimit,
+        db: Option<u16>,
+    ) -> Result<Option<FreeSequence>, Shortfall> {
         let (server, accounting) = (&self.server, &self.server.memory.accounting);
         let free_sequence = accounting.frees.sequence();
         if self.excess_after_compaction(limit) == 0 {
@@ -503,8 +535,9 @@ impl Executor {
         if drops_slots || is_for_server && accounting.frees.any_since(free_sequence) {
             return Err(Shortfall::Waiting);
         }
-        // A `NOEVICT` import gives up its keys first.
+        // A `NOEVICT` import gives up its keys before any database other than a cache does.
         if server.engine.store.importing.has_any()
+            && !db.is_some_and(|db| server.config.database_limits.is_cache(db))
             && server.slot_migrations.record_memory_shortage()
         {
             return Err(Shortfall::Waiting);
@@ -513,13 +546,25 @@ impl Executor {
     }
 
     /// Returns `true` if the memory in use is within `max`. Otherwise, the `NOEVICT` imports fail,
-    /// unless memory is being freed.
+    /// unless memory is being freed or a cache can give way.
     pub fn has_room_for_import(&mut self, max: u64) -> bool {
         self.publish_memory();
         self.demote_for_import().unwrap_or_else(|| {
             let limit = MemoryLimit::new(max, true);
             self.compact_if_needed(limit, true);
-            matches!(self.check_memory_limit(limit), Ok(None)) && self.server.memory_above(max) == 0
+            if self.server.memory_above(max) == 0 {
+                return true;
+            }
+            match self.evict_from_caches(limit) {
+                // The writers of a cache fill the room again at once.
+                Some(relief) => {
+                    relief.is_ok() && self.server.memory_above(max) <= max / SLACK_DIVISOR
+                }
+                None => {
+                    self.check_memory_limit(limit, None).is_ok()
+                        && self.server.memory_above(max) == 0
+                }
+            }
         })
     }
 

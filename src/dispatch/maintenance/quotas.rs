@@ -23,6 +23,9 @@ const URGENT_PERCENT: u64 = 20;
 /// After a whole time slice for one database, its writers free nothing for this long.
 const REST_US: u64 = 500;
 
+/// Scripts that start with a deletion, as those that finish a job do, may exceed a quota by 1/N.
+const OVERDRAFT_DIVISOR: u64 = 32;
+
 /// A worker's part in the quotas.
 #[derive(Debug, Default)]
 pub(in crate::dispatch) struct QuotaState {
@@ -93,10 +96,14 @@ impl Executor {
         if relief.is_ok() { compaction } else { MemoryPressure::new(relief, has_slack) }
     }
 
-    /// Returns `true` if no database is at its quota. The `NOEVICT` imports fail if one exceeds it.
+    /// Returns `true` if only caches are at their quota. The `NOEVICT` imports fail if another
+    /// database exceeds it.
     pub fn has_quota_for_import(&mut self) -> bool {
         let limits = self.server.config.database_limits.all();
-        limits.keys().all(|db| self.enforce_quota(*db) == MemoryPressure::None)
+        limits.keys().all(|db| {
+            self.enforce_quota(*db) == MemoryPressure::None
+                || self.server.config.database_limits.is_cache(*db)
+        })
     }
 
     /// Returns `true` if a database exceeds its quota and cannot free anything. Needs no latch.
@@ -106,6 +113,11 @@ impl Executor {
                 && !self.may_evict_from(db)
                 && !self.server.replication.is_replica()
         })
+    }
+
+    /// Returns `true` if a database is so far above its quota that no script may add to it.
+    pub(in crate::dispatch) fn is_database_overdrawn(&self, db: u16) -> bool {
+        self.quota(db).is_some_and(|it| self.memory_above(Some(db), it) > it / OVERDRAFT_DIVISOR)
     }
 
     /// Returns `true` if a database has keys that may be evicted now.

@@ -470,8 +470,13 @@ impl Script<'_> {
         if let Some(db) = self.limited_db
             && !self.is_replay
         {
-            let may_fail = is_first_write && !self.callee.flags().allow_oom;
-            admission::database_limits::check_in_script(call, db, may_fail)?;
+            let script = admission::database_limits::ScriptState {
+                db,
+                allows_oom: self.callee.flags().allow_oom,
+                has_written: self.has_written,
+                can_roll_back: !self.is_in_transaction && call.executor.can_restart(),
+            };
+            admission::database_limits::check_in_script(call, script)?;
         }
         let server = &call.executor.server;
         let needs_memory = || {

@@ -199,6 +199,10 @@ impl Round {
             } else {
                 self.run_single(executor, conns, self.next_request);
                 self.next_request += 1;
+                if self.pipelines[request.pipeline as usize].stopped.is_some() {
+                    let rest = &self.requests[self.next_request..];
+                    self.next_request += rest.partition_point(|it| it.pipeline == request.pipeline);
+                }
             }
             self.report_out_capacity(executor);
         }

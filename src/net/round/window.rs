@@ -124,8 +124,8 @@ impl Round {
         } else if !is_single_worker {
             // Another CPU may have used the next latches last. They arrive while this window runs.
             let shards = &server.engine.store.shards;
-            let next = self.requests[first + self.window.len()..].iter().take(max);
-            for slot in next.filter_map(|request| request.slot) {
+            let next = &self.requests[first + self.window.len()..];
+            for slot in next[..max.min(next.len())].iter().filter_map(|request| request.slot) {
                 shards.prefetch_latch(shards.of_slot(slot));
             }
         }

@@ -21,17 +21,17 @@ pub(crate) fn parse_stat(line: &str, name: &str) -> u64 {
     value.map_or(0, |it| it.parse().expect("a number"))
 }
 
-fn stat(client: &mut Client, db: u16, name: &str) -> u64 {
+pub(crate) fn stat(client: &mut Client, db: u16, name: &str) -> u64 {
     parse_stat(&info(client, "databases", &format!("database_{db}")), name)
 }
 
-fn connect(server: &Server, db: u16) -> Client {
+pub(crate) fn connect(server: &Server, db: u16) -> Client {
     let mut client = server.client();
     assert_eq!(call(&mut client, &format!("SELECT {db}")), "+OK");
     client
 }
 
-fn set_limits(client: &mut Client, limits: &str) {
+pub(crate) fn set_limits(client: &mut Client, limits: &str) {
     assert_eq!(client.call(&["CONFIG", "SET", "database-limits", limits]).to_string(), "+OK");
 }
 
@@ -172,6 +172,30 @@ fn full_database_refuses_only_its_own_growth() {
     );
     assert_eq!([stat(other, 1, "used_memory"), stat(other, 1, "evicted_keys")], [0, 0]);
     assert!(stat(other, 1, "rejected_commands") > 1000);
+}
+
+/// A rate limiter with a sliding window has such a script.
+#[test]
+fn script_that_deletes_first_is_refused_as_a_whole() {
+    const GROW: &str = "redis.call('lpop', 'tokens') redis.call('set', KEYS[1], ('v'):rep(5000))";
+    let server = start("2", "noeviction", &["--database-limits", "1 maxmemory 1mb"]);
+    let client = &mut connect(&server, 1);
+    let under_barrier = format!("{GROW} redis.call('swapdb', 2, 3)");
+    for (script, is_queued) in [(GROW, false), (GROW, true), (&under_barrier, false)] {
+        call(client, "FLUSHDB");
+        call(client, &format!("RPUSH tokens{}", " t".repeat(300)));
+        let mut reply = String::new();
+        for key in key_names("key", 300) {
+            let commands = [vec!["MULTI"], vec!["EVAL", script, "1", &key], vec!["EXEC"]];
+            let commands = if is_queued { &commands[..] } else { &commands[1..2] };
+            reply = pipeline(client, commands.to_vec()).pop().expect("a reply").to_string();
+        }
+        assert!(reply.contains(OVER_QUOTA), "{reply}");
+        assert!(is_close(stat(client, 1, "used_memory"), MB));
+        assert_eq!(call(client, "LLEN tokens"), format!(":{}", 300 - count(client, "key*")));
+        let release = ["EVAL", "return redis.call('del', 'key0')", "0"];
+        assert_eq!(client.call(&release).to_string(), ":1");
+    }
 }
 
 /// In each command, `#` is the number of the call, and `~` is text of a varying length.

@@ -7,7 +7,8 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use serde_json::{Value, json};
 
 use super::Cluster;
-use crate::support::commands::call;
+use crate::memory::database_limits::set_limits;
+use crate::support::commands::{call, info};
 use crate::support::{Client, Reply, Server, wait_until};
 
 const SECRET: &str = "--cluster-bus-secret 0123456789abcdef";
@@ -110,6 +111,18 @@ fn commands_reply_as_on_a_single_server_and_reach_every_node() {
     cluster.assert_refused(0, "CLUSTER SHARE CONFIG hz port", "'port' is not a setting");
     cluster.assert_refused(0, &format!("CLUSTER FORGET {}", cluster.id(1)), "is a voter");
     cluster.assert_refused(0, &format!("ACL SETUSER big ~{}", "x".repeat(1 << 20)), "1 MiB");
+}
+
+#[test]
+fn node_applies_the_shared_limits_that_it_can_enforce() {
+    let mut cluster = start_sharing(3, 3, "--cluster-databases 2");
+    assert_eq!(cluster.call(0, "CLUSTER SHARE CONFIG database-limits"), "+OK");
+    set_limits(&mut cluster.nodes[0].client(), "0 evict all, 1 maxmemory 1mb");
+    let options = format!("--cluster-enabled yes {SECRET}");
+    cluster.nodes[2].restart(&Vec::from_iter(options.split(' ')));
+    let client = &mut cluster.nodes[2].client();
+    wait_until("the rule applies", || info(client, "memory", "maxmemory_policy") == "allkeys-lru");
+    wait_until("it warns", || cluster.nodes[2].log().contains("database 1 does not exist"));
 }
 
 #[test]

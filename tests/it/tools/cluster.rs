@@ -7,6 +7,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::cluster::nodes::{call_node, node_text};
+use crate::memory::database_limits::{connect, set_limits, stat};
 use crate::migration::slots::{await_state, info, ok, run};
 use crate::support::{Server, wait_until};
 
@@ -298,6 +299,38 @@ fn large_keys_that_a_sample_misses_count_towards_the_capacity() {
     assert_eq!(call_node(&nodes[1], "SETRANGE {a}large 30000000 x"), ":30000001");
     ok(&nodes[0], "CONFIG SET maxmemory 25mb maxmemory-policy allkeys-lru");
     fail(&format!("remove-node {a} {b}"), "would need about");
+}
+
+#[test]
+fn only_a_cache_gives_way_to_moved_slots() {
+    for quota in ["0", "8mb"] {
+        let nodes: [Server; 2] = start_nodes();
+        let [a, b] = nodes.each_ref().map(address);
+        succeed(&format!("create --replicas 0 {a} {b}"));
+        let limits = format!("1 evict all maxmemory {quota}");
+        set_limits(&mut nodes[0].client(), &limits);
+        let problems = finish(spawn(&format!("status {a}")))["problems"].to_string();
+        assert!(problems.contains("has the eviction rules"), "{problems}");
+        set_limits(&mut nodes[1].client(), &limits);
+        unreplicated_status(&nodes[0]);
+        let limit = info(&nodes[0], "used_memory") + 20_000_000;
+        for node in &nodes {
+            ok(
+                node,
+                &format!(
+                    "CONFIG SET maxmemory {limit} maxmemory-policy allkeys-random compression no"
+                ),
+            );
+            // Each node refuses half of the keys.
+            for (mut client, count) in [(connect(node, 0), 200), (connect(node, 1), 1400)] {
+                (0..count).for_each(|n| _ = run(&mut client, &format!("SETRANGE k{n} 16000 x")));
+            }
+        }
+        let evicted_before = stat(&mut nodes[0].client(), 1, "evicted_keys");
+        succeed(&format!("remove-node {a} {b}"));
+        assert_eq!(call_node(&nodes[0], "DBSIZE"), ":200");
+        assert!(stat(&mut nodes[0].client(), 1, "evicted_keys") > evicted_before + 200);
+    }
 }
 
 #[test]

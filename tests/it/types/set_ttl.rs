@@ -173,9 +173,12 @@ fn older_formats_are_refused_only_while_a_member_has_a_ttl() {
     let server = start(&[]);
     let client = &mut server.client();
     run(client, "SADDEX s EX 9999 MEMBERS 1 a");
+    let Reply::Bulk(payload) = client.call(&["DUMP", "s"]) else { panic!("expected a payload") };
     for format in ["redis10", "redis12", "redis14", "valkey80"] {
         run(client, &format!("CONFIG SET rdb-format {format}"));
         assert!(call(client, "SAVE").starts_with("-ERR"), "{format}");
+        let reply = client.call(&[&b"RESTORE"[..], b"t", b"0", &payload]).to_string();
+        assert!(reply.ends_with("need rdb-format auto"), "{format}: {reply}");
         for line in ["SADDEX t EX 9 MEMBERS 1 a", "SEXPIRE s 9 MEMBERS 1 a"] {
             assert!(call(client, line).ends_with("need rdb-format auto"), "{format}");
         }

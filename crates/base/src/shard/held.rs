@@ -299,7 +299,7 @@ impl<T> Shards<T> {
     /// Returns the data of a shard. Panics if the shard is not held.
     #[inline]
     pub fn data<'h>(&'h self, held: &'h HeldLatches, shard: usize) -> &'h T {
-        assert!(held.contains(shard), "shard {shard} is not held");
+        assert!(held.contains(shard), "the shard is not held");
         // SAFETY: `held` proves that no other thread can access this shard. It is borrowed
         // immutably, so no reference from `data_mut` is alive on this thread.
         unsafe { &*self.shards[shard].data.get() }
@@ -308,7 +308,7 @@ impl<T> Shards<T> {
     /// Returns the data of a shard for writing. Panics if the shard is not held.
     #[inline]
     pub fn data_mut<'h>(&'h self, held: &'h mut HeldLatches, shard: usize) -> &'h mut T {
-        assert!(held.contains(shard), "shard {shard} is not held");
+        assert!(held.contains(shard), "the shard is not held");
         // SAFETY: `held` proves that no other thread can access this shard. It is borrowed mutably,
         // so no other reference is alive on this thread.
         unsafe { &mut *self.shards[shard].data.get() }

@@ -94,6 +94,14 @@ fn expected_saving(member: &Member) -> f64 {
     (2 * member.info.number("compression_pending_bytes")).min(4 * saved) as f64
 }
 
+/// Returns the bytes of `member` in the databases that are caches on `target`, which give way to
+/// an import.
+fn cache_bytes(member: &Member, target: &Member) -> f64 {
+    let (own, rules) = (member.info.database_stats(), target.info.database_stats());
+    let caches = own.iter().filter(|(db, _)| rules.get(db).is_some_and(|it| it.is_cache));
+    caches.map(|(_, cache)| cache.bytes as f64).sum()
+}
+
 /// Estimates the final size of each target. A plan that fails halfway would leave it nearly full.
 async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
     if plan.moves.iter().all(|it| data_limit(&members[it.target]).is_none()) {
@@ -103,8 +111,13 @@ async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
     for moves in plan.moves.chunk_by(|a, b| a.source == b.source) {
         let sizes = weights::slot_sizes(&members[moves[0].source]).await?;
         for Move { source, target, slots } in moves {
-            let bytes: f64 = slots.iter().filter_map(|slot| sizes.get(&slot)).sum();
+            let mut bytes: f64 = slots.iter().filter_map(|slot| sizes.get(&slot)).sum();
             let data_bytes = weights::data_bytes_in_memory(&members[*source]).max(1) as f64;
+            if let cached @ 1.0.. = cache_bytes(&members[*source], &members[*target]) {
+                // The sizes of the slots cover all databases.
+                let share = bytes / sizes.values().sum::<f64>().max(1.0);
+                bytes = share * (data_bytes - cached - weights::BUFFER_BYTES as f64).max(0.0);
+            }
             let bytes = bytes * (1.0 - expected_saving(&members[*source]) / data_bytes).max(0.0);
             growth[*target] += bytes;
             growth[*source] -= bytes;
@@ -116,7 +129,11 @@ async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
         let needed = growth[at]
             + match plan.detached.contains(&at) {
                 true => member.info.number("used_memory_startup") as f64,
-                false => member.counted_bytes() as f64 - expected_saving(member),
+                false => {
+                    member.counted_bytes() as f64
+                        - expected_saving(member)
+                        - cache_bytes(member, member)
+                }
             };
         if needed > import_memory_max(limit) as f64 {
             return refuse(format!(

@@ -68,6 +68,7 @@ pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<
     if let Some(info) = consistency::newest_if_voting(states) {
         it.check_voters(info);
     }
+    it.check_eviction_rules();
     it.check_clocks().await?;
     Ok(it.problems)
 }
@@ -333,6 +334,18 @@ impl Diagnosis<'_> {
         ];
         for (_, problem, remedy) in findings.into_iter().filter(|finding| finding.0) {
             self.add(format!("{} {problem}", member.address), remedy);
+        }
+    }
+
+    /// A failover or a migration could otherwise expose the keys of a database to eviction.
+    fn check_eviction_rules(&mut self) {
+        let mut rules = self.states.iter().map(|(it, _)| (&it.address, it.info.eviction_rules()));
+        let Some((first, expected)) = rules.next() else { return };
+        for (address, own) in rules.filter(|(_, own)| *own != expected) {
+            self.add(
+                format!("{address} has the eviction rules {own:?}, but {first} has {expected:?}"),
+                "Give all nodes the same database-limits, or share that setting",
+            );
         }
     }
 

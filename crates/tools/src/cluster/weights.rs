@@ -19,7 +19,7 @@ const SLOTS_PER_BATCH: usize = 128;
 const BASE_SHARE: f64 = 0.01;
 /// About this much of `used_memory_dataset` consists of buffers, such as those of TLS and backups,
 /// which do not move with the keys.
-const BUFFER_BYTES: u64 = 3 << 20;
+pub(super) const BUFFER_BYTES: u64 = 3 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Metric {

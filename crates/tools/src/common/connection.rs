@@ -1,6 +1,6 @@
 //! Connections to single nodes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -200,6 +200,11 @@ impl Node {
         Ok(Info::parse(&self.call::<String>("INFO", &[section]).await?))
     }
 
+    /// Returns the figures of one database, which are all 0 without `database-limits`.
+    pub(crate) async fn database_stats(&self, number: u32) -> Result<DatabaseStats> {
+        Ok(self.info("databases").await?.database_stats().remove(&number).unwrap_or_default())
+    }
+
     pub(crate) async fn cluster_info(&self) -> Result<Info> {
         Ok(Info::parse(&self.call::<String>("CLUSTER INFO", &[]).await?))
     }
@@ -217,6 +222,17 @@ impl Node {
 /// The fields of an `INFO` reply.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Info(HashMap<String, String>);
+
+/// A line of `INFO databases`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct DatabaseStats {
+    /// It has `evict all`, so its evictions do not count as a loss of data.
+    pub(crate) is_cache: bool,
+    pub(crate) bytes: u64,
+    /// In bytes, or 0 for no limit.
+    pub(crate) quota: u64,
+    pub(crate) evicted_keys: u64,
+}
 
 impl Info {
     pub(crate) fn parse(text: &str) -> Self {
@@ -236,8 +252,33 @@ impl Info {
 
     /// Returns a part of a field such as `keys=1,expires=0`, or 0 if it is missing.
     pub(crate) fn part(&self, name: &str, part: &str) -> u64 {
+        self.text_part(name, part).parse().unwrap_or(0)
+    }
+
+    fn text_part(&self, name: &str, part: &str) -> &str {
         let mut parts = self.text(name).split(',').filter_map(|pair| pair.split_once('='));
-        parts.find(|pair| pair.0 == part).and_then(|pair| pair.1.parse().ok()).unwrap_or(0)
+        parts.find(|pair| pair.0 == part).map_or("", |pair| pair.1)
+    }
+
+    /// Returns the lines of `INFO databases` by their number. Only `database-limits` causes any.
+    pub(crate) fn database_stats(&self) -> BTreeMap<u32, DatabaseStats> {
+        let parse = |name: &String| {
+            let number = name.strip_prefix("database_")?.parse().ok()?;
+            let [bytes, quota, evicted_keys] =
+                ["used_memory", "maxmemory", "evicted_keys"].map(|part| self.part(name, part));
+            let is_cache = self.text_part(name, "evict") == "all";
+            Some((number, DatabaseStats { is_cache, bytes, quota, evicted_keys }))
+        };
+        self.0.keys().filter_map(parse).collect()
+    }
+
+    /// Returns the `evict` options of `database-limits`, such as `0 evict none, 1 evict all`.
+    pub(crate) fn eviction_rules(&self) -> String {
+        let rule = |number| match self.text_part(&format!("database_{number}"), "evict") {
+            "default" => None,
+            rule => Some(format!("{number} evict {rule}")),
+        };
+        Vec::from_iter(self.database_stats().into_keys().filter_map(rule)).join(", ")
     }
 
     /// Returns the numbers of the databases that have keys.
@@ -252,10 +293,10 @@ impl Info {
         })
     }
 
-    /// Returns the number of keys without a TTL in all databases.
-    pub(crate) fn lasting_key_count(&self) -> u64 {
-        let expiring = self.databases().map(|it| self.part(&format!("db{it}"), "expires"));
-        self.key_count().saturating_sub(expiring.sum())
+    /// Returns the number of keys without a TTL in a database.
+    pub(crate) fn lasting_key_count(&self, database: u32) -> u64 {
+        let name = format!("db{database}");
+        self.part(&name, "keys").saturating_sub(self.part(&name, "expires"))
     }
 
     /// Returns the number of keys in all databases.

@@ -130,8 +130,8 @@ impl Member {
         member.info = node.info("default").await?;
         // Redis 6 accepts only one section.
         if member.is_tsubame() {
-            member.info =
-                Info::parse(&node.call::<String>("INFO", &["default", "tiered", "backup"]).await?);
+            let sections = ["default", "tiered", "backup", "databases"];
+            member.info = Info::parse(&node.call::<String>("INFO", &sections).await?);
         }
         member.zone = member.info.text("availability_zone").to_owned();
         // A node learns its address from the first node that contacts it. Until then it reports

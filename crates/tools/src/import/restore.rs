@@ -1,5 +1,5 @@
 //! Imports RDB files into an empty target, for `tsubame backup restore`. The files do not change, so
-//! one pass is enough. No key is ever replaced or deleted.
+//! one pass is enough. No key is ever replaced, and only a cache can lose one.
 
 use std::collections::BTreeMap;
 
@@ -101,7 +101,11 @@ impl Restore {
         let result = copy.await.map(|_| count);
         progress.finish();
         // A failover or an eviction is the cause of any other failure.
-        target::check_no_loss(&self.target, evictions).await.and(result)
+        target::check_no_loss(&self.target, evictions).await?;
+        for database in self.databases.values() {
+            database.report_evictions(report).await?;
+        }
+        result
     }
 
     /// Fails if the target, which may be Valkey, would refuse a command, a type or the largest key.

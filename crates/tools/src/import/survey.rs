@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, json};
-use tsubame_client::{SLOT_COUNT, Slot};
+use tsubame_client::Slot;
 
 use super::dump::{Dump, Form};
 use super::losses::Losses;
@@ -18,7 +18,8 @@ pub(super) struct Survey {
     pub(super) databases: BTreeSet<u32>,
     /// The number of keys and their memory in bytes, by type.
     types: BTreeMap<&'static str, (u64, u64)>,
-    slots: Vec<Space>,
+    /// By database and slot.
+    slots: BTreeMap<(u32, u16), Space>,
     must_fit_estimate: bool,
     /// Applies to [`Space::estimate`] if that must fit, and otherwise to [`Space::values`].
     compression: CompressionEstimate,
@@ -44,14 +45,13 @@ impl Survey {
         losses: &Losses<'_>,
         advance: impl Fn(u64),
     ) -> Result<(Self, S::Summary)> {
-        let slots = vec![Space::default(); SLOT_COUNT];
-        let mut survey = Self { slots, must_fit_estimate: S::MUST_FIT_ESTIMATE, ..Self::default() };
+        let mut survey = Self { must_fit_estimate: S::MUST_FIT_ESTIMATE, ..Self::default() };
         let read = source.read_keys(async |database, keys| {
             advance(keys.len() as u64);
             survey.databases.insert(database);
             for key in &keys {
                 let State::Present(dump) = &key.state else { continue };
-                survey.add(&key.name, dump);
+                survey.add(database, &key.name, dump);
             }
             losses.update(database, &keys)
         });
@@ -78,7 +78,7 @@ impl Survey {
     }
 
     /// Returns a problem for each primary that cannot hold its keys even compressed. Warns about one
-    /// that may be too small.
+    /// that may be too small. Caches do not count, because they give way.
     pub(super) async fn check_space(
         &self,
         report: &Report,
@@ -87,9 +87,22 @@ impl Survey {
         let (mut problems, show) = (Vec::new(), |bytes| format!("{:.1} MB", megabytes(bytes)));
         for (node, slots) in target.primaries.iter().zip(&target.slots) {
             let (address, info) = (&node.address, node.info("memory").await?);
+            let limits = node.info("databases").await?.database_stats();
+            for (number, limit) in limits.iter().filter(|(_, it)| it.quota > 0 && !it.is_cache) {
+                let bytes = self.space(|db, slot| db == *number && slots.contains(slot)).estimate;
+                if bytes > limit.quota {
+                    let [bytes, quota] = [bytes, limit.quota].map(show);
+                    report.warn(format!(
+                        "database {number} of {address} would need about {bytes} without \
+                         compression, but its database-limits allow {quota}"
+                    ));
+                }
+            }
+            let is_kept = |db| limits.get(&db).is_none_or(|it| !it.is_cache);
             let memory @ 1.. = info.number("maxmemory") else { continue };
             let device = node.info("tiered").await?.number("tiered_size_bytes");
-            let Space { estimate, keys, values, pieces } = self.space(slots.iter());
+            let Space { estimate, keys, values, pieces } =
+                self.space(|db, slot| is_kept(db) && slots.contains(slot));
             let (estimate, room) = (info.number("used_memory_startup") + estimate, memory + device);
             let saved = match device == 0 && compresses(node).await {
                 true => self.compression.saved_bytes_max(|slot| slots.contains(slot)),
@@ -118,10 +131,10 @@ impl Survey {
         Ok(problems)
     }
 
-    fn add(&mut self, name: &[u8], dump: &Dump) {
+    fn add(&mut self, database: u32, name: &[u8], dump: &Dump) {
         let (count, bytes) = self.types.entry(dump.type_name).or_default();
         (*count, *bytes) = (*count + 1, *bytes + dump.memory_bytes);
-        let space = &mut self.slots[usize::from(Slot::of(name).get())];
+        let space = self.slots.entry((database, Slot::of(name).get())).or_default();
         space.estimate += dump.memory_bytes;
         space.keys += name.len() as u64 + KEY_OVERHEAD_BYTES;
         match &dump.form {
@@ -132,8 +145,9 @@ impl Survey {
         self.exported_count += u64::from(matches!(dump.form, Form::Commands(_)));
     }
 
-    fn space(&self, slots: impl Iterator<Item = u16>) -> Space {
-        slots.map(|slot| self.slots[usize::from(slot)]).fold(Space::default(), |sum, space| Space {
+    fn space(&self, includes: impl Fn(u32, u16) -> bool) -> Space {
+        let parts = self.slots.iter().filter(|((database, slot), _)| includes(*database, *slot));
+        parts.fold(Space::default(), |sum, (_, space)| Space {
             estimate: sum.estimate + space.estimate,
             keys: sum.keys + space.keys,
             values: sum.values + space.values,

@@ -17,7 +17,7 @@ use super::export::{self, EXPIRY_MARGIN_MS, ElementTtls, ExportError};
 use super::payloads::{Payload, PayloadClient};
 use super::source::{Source, SourceKey, State, is_missing, memory_usage};
 use crate::common::commands::run_commands;
-use crate::common::{Deployment, Error, Result};
+use crate::common::{Deployment, Error, Node, Report, Result};
 
 /// Two expiry times count as equal within this difference if one comes from `PTTL`.
 const TTL_TOLERANCE_MS: u64 = 2000;
@@ -31,6 +31,9 @@ type Present<'a> = (&'a Key, &'a Dump);
 pub(super) struct Target {
     pub(super) client: Client,
     payloads: PayloadClient,
+    number: u32,
+    /// The primaries on which this database is a cache, so that it may evict keys.
+    cache_nodes: Vec<Node>,
     ttl_tolerance_ms: u64,
     existing_keys: ExistingKeys,
     /// Valkey lacks `DUMP-DIGEST`.
@@ -62,7 +65,13 @@ impl Target {
         is_exact: bool,
         existing_keys: ExistingKeys,
     ) -> Result<Self> {
+        let mut cache_nodes = Vec::new();
+        for node in &side.primaries {
+            cache_nodes.extend(node.database_stats(number).await?.is_cache.then(|| node.clone()));
+        }
         Ok(Self {
+            number,
+            cache_nodes,
             client: side.connector.connect_to_keys(&side.address, number).await?,
             payloads: PayloadClient::new(side, number),
             ttl_tolerance_ms: if is_exact { 0 } else { TTL_TOLERANCE_MS },
@@ -74,6 +83,35 @@ impl Target {
                 .is_empty(),
             sent: RefCell::default(),
         })
+    }
+
+    pub(super) fn is_cache(&self) -> bool {
+        !self.cache_nodes.is_empty()
+    }
+
+    /// Tells the operator if this is a cache that may lack some keys.
+    pub(super) async fn report_evictions(&self, report: &Report) -> Result<()> {
+        if self.is_overflowing_cache().await? {
+            let number = self.number;
+            report
+                .warn(format!("database {number} has evicted keys, which its 'evict all' allows"));
+        }
+        Ok(())
+    }
+
+    async fn is_overflowing_cache(&self) -> Result<bool> {
+        let stats = self.cache_nodes.iter().map(|node| node.database_stats(self.number));
+        Ok(try_join_all(stats).await?.iter().any(|it| it.evicted_keys > 0))
+    }
+
+    /// Deletes the failed `keys` that a cache may have evicted, and removes them from the list. An
+    /// eviction between the pieces of a value leaves only the later pieces.
+    async fn drop_evicted(&self, keys: &mut Vec<Present<'_>>) -> Result<()> {
+        if !keys.is_empty() && self.is_overflowing_cache().await? {
+            self.write_batch(&Vec::from_iter(keys.iter().map(|(name, _)| *name)), &[]).await?;
+            keys.retain(|(_, dump)| dump.is_blessed);
+        }
+        Ok(())
     }
 
     /// Fails if the target would refuse a payload, or the commands that read it back.
@@ -153,7 +191,7 @@ impl Target {
         }
         self.write(source, &absent, &present).await?;
         self.bless(keys).await?;
-        let different = match self.find_different(&present, Purpose::AfterWrite).await {
+        let mut different = match self.find_different(&present, Purpose::AfterWrite).await {
             // The digest of a huge value can time out, which must not keep other keys in a backup.
             Err(error) if source.is_none() => {
                 let names = present.iter().map(|(name, _)| name.escape_ascii());
@@ -163,6 +201,7 @@ impl Target {
             }
             result => result?,
         };
+        self.drop_evicted(&mut different).await?;
         let mut problems = Vec::new();
         for (name, dump) in different {
             // A collection that changes during its export can return an element twice.
@@ -287,7 +326,11 @@ impl Target {
                 Form::Small(payload) => {
                     let request = client.cmd("RESTORE").arg(&name[..]);
                     let request = request.arg(dump.expires_at_ms.unwrap_or(0));
-                    let request = request.arg(&payload.bytes[..]).arg("ABSTTL");
+                    let mut request = request.arg(&payload.bytes[..]).arg("ABSTTL");
+                    if dump.is_blessed && self.is_cache() {
+                        // A later BLESS could come too late.
+                        request = request.arg("NO-EVICT");
+                    }
                     if replaces { request.arg("REPLACE").idempotent() } else { request }
                 }
                 _ if replaces => unlink(name),
@@ -320,15 +363,21 @@ impl Target {
         let others = present.iter().filter(|(_, dump)| !matches!(dump.form, Form::Small(_)));
         let write = async |(name, dump): &Present<'_>| {
             let Err(error) = self.create(name, dump).await else { return Ok(()) };
+            let code = error.downcast_ref().and_then(tsubame_client::Error::code);
             // The pages of a value that was changing may not fit together. It is copied again.
             if let Form::Commands(export) = &dump.form
-                && error.downcast_ref().and_then(tsubame_client::Error::code) == Some("ERR")
+                && code == Some("ERR")
                 && let Some(source) = source
                 && source.has_changed(name, export).await?
             {
                 return Ok(());
             }
-            Err(write_error(name, &error))
+            let mut failed = vec![(*name, *dump)];
+            // These errors include those for a missing key.
+            if matches!(code, Some("ERR" | "NOGROUP")) {
+                self.drop_evicted(&mut failed).await?;
+            }
+            if failed.is_empty() { Ok(()) } else { Err(write_error(name, &error)) }
         };
         // Exported values are many and small. Each of the others takes several buffers.
         let (exported, large): (Vec<_>, Vec<_>) =
@@ -395,8 +444,17 @@ impl Target {
     }
 }
 
+/// Counts the evictions outside caches.
 pub(super) async fn count_evictions(target: &Deployment) -> Result<u64> {
-    target.sum("stats", |info| info.number("evicted_keys")).await
+    let mut count = 0;
+    for node in &target.primaries {
+        let databases = node.info("databases").await?.database_stats();
+        count += match databases.is_empty() {
+            true => node.info("stats").await?.number("evicted_keys"),
+            false => databases.values().filter(|it| !it.is_cache).map(|it| it.evicted_keys).sum(),
+        };
+    }
+    Ok(count)
 }
 
 /// Fails if the target may have lost keys since it had this number of `evictions`.

@@ -40,7 +40,7 @@ pub(super) struct Transfer<'a> {
     feed: Feed,
     targets: RefCell<BTreeMap<u32, Rc<Target>>>,
     linked_series: RefCell<LinkedSeries>,
-    /// The target's `evicted_keys` at the start.
+    /// The target's evictions outside caches at the start.
     evictions: u64,
     /// The target's command statistics at the start.
     target_calls: BTreeMap<String, u64>,
@@ -110,6 +110,9 @@ impl<'a> Transfer<'a> {
             check => result.and(check)?,
         }
         interrupt.or(indexes::wait_until_built(self.target)).await?;
+        for database in self.targets.take().values() {
+            interrupt.or(database.report_evictions(report)).await?;
+        }
         let (keys, verified) = (interrupt.or(self.target.key_count()).await?, self.verified.get());
         report.set("import", json!({ "keys": keys, "verified_keys": verified }));
         self.losses.summary().into_iter().for_each(|summary| report.warn(summary));
@@ -129,9 +132,13 @@ impl<'a> Transfer<'a> {
         self.complete(&before).await?.then_some(()).ok_or_else(still_writing)
     }
 
-    /// Returns `true` if both sides have the same number of keys without an expiry time.
+    /// Returns `true` if both sides have the same number of keys without an expiry time, outside
+    /// the caches of the target.
     async fn has_equal_counts(&self) -> Result<bool> {
-        let lasting = async |side: &Deployment| side.sum("keyspace", Info::lasting_key_count).await;
+        let is_kept = |db: &u32| self.targets.borrow().get(db).is_none_or(|it| !it.is_cache());
+        let count =
+            |it: &Info| it.databases().filter(is_kept).map(|db| it.lasting_key_count(db)).sum();
+        let lasting = async |side: &Deployment| side.sum("keyspace", count).await;
         Ok(lasting(&self.source.deployment).await? == lasting(self.target).await?)
     }
 

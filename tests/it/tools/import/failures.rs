@@ -14,6 +14,7 @@ use super::{
     spawn_with, start_cluster, succeed, succeeded, write,
 };
 use crate::cluster::nodes::{call_node, node_text};
+use crate::memory::database_limits::{connect, set_limits};
 use crate::migration::slots::{info, ok};
 use crate::support::commands::call;
 use crate::support::{Client, Reply, Server, wait_until};
@@ -291,6 +292,36 @@ fn slow_target_changes_no_expiry_time() {
     for line in ["PEXPIRETIME long", "EXISTS brief"] {
         assert_eq!(call_node(&target, line), call_node(&source, line), "{line}");
     }
+}
+
+#[test]
+fn only_a_cache_may_evict_imported_keys() {
+    let source = Server::start(&[]);
+    write(&source, &["SET job 1"]);
+    eval(
+        &source,
+        "redis.call('SELECT', 1) for n = 1, 1000 do \
+        redis.call('SETEX', n, 999, ('x'):rep(16000)) redis.call('RPUSH', 'large', ('x'):rep(8000)) \
+        if n <= 20 then redis.call('BLESS', 'SET', n, 'NO-EVICT') end end",
+    );
+    let target = Server::start(&["--compression", "no", "--maxmemory-policy", "allkeys-random"]);
+    let cache = &mut connect(&target, 1);
+    ok(&target, &format!("CONFIG SET maxmemory {}", info(&target, "used_memory") + 15_000_000));
+    for quota in ["3mb", "0"] {
+        set_limits(cache, &format!("0 evict none, 1 evict all maxmemory {quota}"));
+        let report = succeed(&target, &source, "");
+        assert!(report["warnings"].to_string().contains("database 1 has evicted"), "{report:#}");
+        assert_eq!(
+            (info(&target, "blessed_keys"), call_node(&target, "DBSIZE")),
+            (20, ":1".into())
+        );
+        // No part of a value remains.
+        assert!(matches!(call(cache, "LLEN large").as_str(), ":0" | ":1000"));
+        write(&target, &["FLUSHALL SYNC", "CONFIG RESETSTAT"]);
+    }
+    ok(&target, "CONFIG SET maxmemory 0");
+    set_limits(cache, "0 evict all, 1 evict volatile maxmemory 12mb");
+    fail(&target, &source, "", "has evicted keys");
 }
 
 #[test]
