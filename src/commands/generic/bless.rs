@@ -1,7 +1,7 @@
 //! BLESS: protects single keys from eviction. From Redis 8.12.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass};
 
 use super::scan::scan_blessed;
 use crate::commands::{
@@ -102,13 +102,24 @@ static BLESS_SET: CommandSpec = CommandSpec {
 fn change(cx: &mut Cx<'_>, args: &Args<'_>, is_blessed: bool) -> CommandResult {
     check_flag(args)?;
     let key = cx.ks.key(args.at(2));
-    let changes = cx.ks.peek(&key).ok_or(CommandError::NoSuchKey)?.is_blessed() != is_blessed;
-    if changes {
-        cx.ks.set_blessed(&key, is_blessed);
-        cx.ks.changed(&key, NotifyClass::GENERIC, if is_blessed { "bless" } else { "unbless" }, 1);
-    }
-    cx.reply.len_int(changes.into());
+    let has_changed = set_blessed(&mut cx.ks, &key, is_blessed)?;
+    cx.reply.len_int(has_changed.into());
     Ok(())
+}
+
+/// Returns `true` if the flag has changed.
+pub(super) fn set_blessed(
+    ks: &mut Keyspace<'_>,
+    key: &Key<'_>,
+    is_blessed: bool,
+) -> Result<bool, CommandError> {
+    let changes = ks.peek(key).ok_or(CommandError::NoSuchKey)?.is_blessed() != is_blessed;
+    if changes {
+        ks.set_blessed(key, is_blessed);
+        ks.changed(key, NotifyClass::GENERIC, if is_blessed { "bless" } else { "unbless" }, 1);
+        ks.propagate_blessed(key.bytes, is_blessed);
+    }
+    Ok(changes)
 }
 
 fn get(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

@@ -411,16 +411,15 @@ fn propagate_restore(
         });
     };
     propagate(&payload, &[]);
-    // Other servers refuse this option, and keep the key without the flag.
-    if has_flag {
-        propagate(&payload, &[b"REPLACE", b"NO-EVICT"]);
-    }
     // Valkey refuses this payload and keeps the first. A command that it does not know, such as
     // XIDMPRECORD, would make it discard the whole transaction.
     if !is_portable && needs_exact_stream(server, value) {
         let encoder = Encoder { format: Format::Redis14, ..rdb_encoder(server) };
         let exact = rdb::dump(&encoder, value).expect("this format supports every value");
         propagate(&exact, &[b"REPLACE"]);
+    }
+    if has_flag {
+        cx.ks.propagate_blessed(args.at(1), true);
     }
     for (at, names) in fields_by_time {
         cx.ks.propagate_as(|cmd| {

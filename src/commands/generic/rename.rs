@@ -4,6 +4,7 @@ use smallvec::{SmallVec, smallvec};
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Key, KeyRef, NotifyClass, Obj};
 
+use super::bless::set_blessed;
 use crate::commands::cost::{copy_steps, offload_if_expensive};
 use crate::commands::time_series::RenamedLinks;
 use crate::commands::{
@@ -122,6 +123,10 @@ fn rename_generic(cx: &mut Cx<'_>, args: &Args<'_>, replace: bool) -> Result<boo
         return Err(CommandError::NoSuchKey);
     }
     if from.bytes == to.bytes {
+        if cx.is_replay() {
+            // See `Keyspace::propagate_blessed`.
+            set_blessed(&mut cx.ks, &from, !replace)?;
+        }
         return Ok(replace);
     }
     let old_kind = cx.ks.touch(&to).map(KeyRef::kind);
@@ -165,11 +170,11 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let found = cx.ks.peek(&from).expect("the key was just read");
     offload_if_expensive(copy_steps(found), cx.can_offload)?;
     let mut entry = found.duplicate(to.bytes, found.expires_at_ms());
-    entry.set_blessed(found.is_blessed());
     if let Some(Obj::Extension(value)) = entry.obj_mut() {
         value.unshare();
     }
     let mut target = cx.ks.with_db(db);
+    entry.set_blessed(target.peek(&to).is_some_and(|old| old.is_blessed()));
     let old_kind = target.peek(&to).map(KeyRef::kind);
     target.remove_silently(&to);
     target.insert_entry(&to, entry);

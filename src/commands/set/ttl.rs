@@ -43,40 +43,40 @@ pub(super) const WRITE: CommandSpec = CommandSpec {
     ..READ
 };
 
+/// The first TTL converts a compact set to a table, which is several times larger.
+const EXPIRE: CommandSpec =
+    CommandSpec { arity: Arity::AtLeast(6), flags: WRITE.flags.union(Flags::DENYOOM), ..WRITE };
+
 static SEXPIRE: CommandSpec = CommandSpec {
     name: "sexpire",
     summary: "Sets the time to live of set members in seconds.",
-    arity: Arity::AtLeast(6),
     args: &[Arg::key("key"), Arg::integer("seconds"), CONDITION, MEMBERS],
     run: Run::OnShard(element_ttl::expire::<Set>),
-    ..WRITE
+    ..EXPIRE
 };
 
 static SEXPIREAT: CommandSpec = CommandSpec {
     name: "sexpireat",
     summary: "Sets the expiry of set members as a Unix time in seconds.",
-    arity: Arity::AtLeast(6),
     args: &[Arg::key("key"), Arg::unix_time("unix-time-seconds"), CONDITION, MEMBERS],
     run: Run::OnShard(element_ttl::expireat::<Set>),
-    ..WRITE
+    ..EXPIRE
 };
 
 static SPEXPIRE: CommandSpec = CommandSpec {
     name: "spexpire",
     summary: "Sets the time to live of set members in milliseconds.",
-    arity: Arity::AtLeast(6),
     args: &[Arg::key("key"), Arg::integer("milliseconds"), CONDITION, MEMBERS],
     run: Run::OnShard(element_ttl::pexpire::<Set>),
-    ..WRITE
+    ..EXPIRE
 };
 
 static SPEXPIREAT: CommandSpec = CommandSpec {
     name: "spexpireat",
     summary: "Sets the expiry of set members as a Unix time in milliseconds.",
-    arity: Arity::AtLeast(6),
     args: &[Arg::key("key"), Arg::unix_time("unix-time-milliseconds"), CONDITION, MEMBERS],
     run: Run::OnShard(element_ttl::pexpireat::<Set>),
-    ..WRITE
+    ..EXPIRE
 };
 
 static SPERSIST: CommandSpec = CommandSpec {

@@ -4,7 +4,7 @@ use super::eviction::{MB, key_names, pipeline, set_maxmemory, start};
 use crate::backup::Storage;
 use crate::migration::slots::{await_state, migrate, ok, rewrite_aof, run, start_two_nodes};
 use crate::support::commands::{self, assert_replies, call, info};
-use crate::support::{Client, Reply, Server, wait_until};
+use crate::support::{Client, Reply, Server, redis, wait_until};
 use crate::tools::import;
 
 /// Returns the blessed keys of database 0 in order, and checks that no other one is counted.
@@ -70,9 +70,10 @@ fn flag_follows_its_key() {
     }
     for (lines, keys) in [
         ("INCR a; APPEND a text; SET a v EX 900; SADD s m; SUNIONSTORE a s; MSET a 1", "a"),
-        ("RENAME a b; COPY b c", "b c"),
+        ("RENAME a b; COPY b c; RENAME b b; RENAMENX c c", "b"),
+        ("BLESS SET c NO-EVICT; COPY s c REPLACE", "b c"),
         ("MOVE c 1; SELECT 1; MOVE c 2; SWAPDB 0 2; SELECT 2; MOVE b 0; SELECT 0", "b c"),
-        ("DEL b; SET b v; COPY c d; COPY c e; RENAME b d; BLESS CLEAR e NO-EVICT", "c"),
+        ("DEL b; SET b v; SET d v; BLESS SET d NO-EVICT; RENAME b d", "c"),
     ] {
         lines.split("; ").for_each(|line| _ = run(client, line));
         assert_eq!(blessed(client).join(" "), keys, "{lines}");
@@ -180,6 +181,33 @@ fn migrations_imports_and_restores_keep_the_flag() {
     for server in [imported, restored, migrated] {
         assert_eq!(blessed(&mut server.client()), keys);
     }
+    run(&mut restored.client(), &format!("BLESS CLEAR {} NO-EVICT", keys[0]));
+    import::succeed(imported, restored, "--replace");
+    assert_eq!(blessed(&mut imported.client()), keys[1..]);
+    ok(restored, "ACL SETUSER default -bless");
+    import::fail(imported, restored, "--replace", "denies BLESS GET");
+}
+
+/// Redis discards a transaction with an unknown command, and acknowledges it.
+#[test]
+#[ignore = "needs redis-server-8.8"]
+fn redis_replica_applies_a_transaction_that_changes_flags() {
+    let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);
+    let [own, peer] = &[Server::start(&[]), Server::start_binary(&redis(), &[])];
+    for replica in [own, peer] {
+        ok(replica, &format!("REPLICAOF 127.0.0.1 {}", primary.port));
+        wait_until("it is in sync", || {
+            info(&mut replica.client(), "replication", "master_link_status") == "up"
+        });
+    }
+    let client = &mut primary.client();
+    let lines = "MULTI; MSET a 1 b 2; BLESS SET a NO-EVICT; BLESS SET b NO-EVICT; \
+        BLESS CLEAR a NO-EVICT; EXEC; WAIT 2 0";
+    lines.split("; ").for_each(|line| _ = run(client, line));
+    assert_eq!(call(&mut peer.client(), "EXISTS a b"), ":2");
+    assert_eq!(info(&mut peer.client(), "stats", "unexpected_error_replies"), "0");
+    wait_until("the flags arrive", || call(&mut own.client(), "EXISTS b") == ":1");
+    assert_eq!(blessed(&mut own.client()), ["b"]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::cluster::nodes::{call_node, node_text};
 use crate::memory::database_limits::{connect, set_limits, stat};
 use crate::migration::slots::{await_state, info, ok, run};
-use crate::support::{Server, wait_until};
+use crate::support::{Server, UNCOMPRESSED, wait_until};
 
 pub(crate) const OPTIONS: &[&str] = &[
     "--cluster-enabled",
@@ -304,7 +304,7 @@ fn large_keys_that_a_sample_misses_count_towards_the_capacity() {
 #[test]
 fn only_a_cache_gives_way_to_moved_slots() {
     for quota in ["0", "8mb"] {
-        let nodes: [Server; 2] = start_nodes();
+        let nodes = [(); 2].map(|()| Server::start(&[OPTIONS, UNCOMPRESSED].concat()));
         let [a, b] = nodes.each_ref().map(address);
         succeed(&format!("create --replicas 0 {a} {b}"));
         let limits = format!("1 evict all maxmemory {quota}");
@@ -315,15 +315,11 @@ fn only_a_cache_gives_way_to_moved_slots() {
         unreplicated_status(&nodes[0]);
         let limit = info(&nodes[0], "used_memory") + 20_000_000;
         for node in &nodes {
-            ok(
-                node,
-                &format!(
-                    "CONFIG SET maxmemory {limit} maxmemory-policy allkeys-random compression no"
-                ),
-            );
+            ok(node, &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-random"));
             // Each node refuses half of the keys.
             for (mut client, count) in [(connect(node, 0), 200), (connect(node, 1), 1400)] {
-                (0..count).for_each(|n| _ = run(&mut client, &format!("SETRANGE k{n} 16000 x")));
+                (0..count)
+                    .for_each(|n| _ = client.call(&["SETRANGE", &format!("k{n}"), "16000", "x"]));
             }
         }
         let evicted_before = stat(&mut nodes[0].client(), 1, "evicted_keys");

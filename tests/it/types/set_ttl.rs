@@ -150,10 +150,11 @@ fn ttls_survive_snapshots_and_payloads() {
         run(client, "DEBUG RELOAD; SUNIONSTORE large large");
         assert!(read_file(&server).starts_with(magic));
         replicate(&replica, &server);
-        run(client, "CONFIG SET rdb-format redis11");
         for (key, copy) in [("small", b"a"), ("large", b"b")] {
+            run(client, "CONFIG SET rdb-format redis11");
             let Reply::Bulk(payload) = client.call(&["DUMP", key]) else { panic!("no payload") };
             assert_eq!((payload[0], payload[payload.len() - 10]), (35, 17));
+            run(client, "CONFIG SET rdb-format auto");
             client.call(&[&b"RESTORE"[..], copy, b"0", &payload]);
         }
         run(client, "WAIT 1 0");
@@ -166,6 +167,17 @@ fn ttls_survive_snapshots_and_payloads() {
 
 fn read_file(server: &Server) -> Vec<u8> {
     std::fs::read(server.dir().join("dump.rdb")).expect("the server has saved")
+}
+
+#[test]
+fn full_server_converts_no_set_for_a_ttl() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    run(client, "SADD s 1 2; SADDEX t EX 9999 MEMBERS 1 a; CONFIG SET maxmemory 1");
+    for command in ["SEXPIRE", "SPEXPIRE", "SEXPIREAT", "SPEXPIREAT"] {
+        assert!(call(client, &format!("{command} s 9000000000 MEMBERS 1 1")).starts_with("-OOM"));
+    }
+    assert_replies(client, &[("SPERSIST t MEMBERS 1 a", "[:1]")]);
 }
 
 #[test]

@@ -74,8 +74,16 @@ impl Keyspace<'_> {
             self.propagate_as(|args| args.arg("PEXPIREAT").arg(key.bytes).number(at));
         }
         if is_blessed {
-            self.propagate_as(|args| args.arg("BLESS").arg("SET").arg(key.bytes).arg("NO-EVICT"));
+            self.propagate_blessed(key.bytes, true);
         }
+    }
+
+    /// Propagates the flag of `BLESS` as the renaming of a key to itself, which is never propagated
+    /// otherwise and has no effect on Redis or Valkey. They would discard a whole transaction with an
+    /// unknown command.
+    pub fn propagate_blessed(&mut self, key: &[u8], is_blessed: bool) {
+        let name = if is_blessed { "RENAMENX" } else { "RENAME" };
+        self.propagate_as(|args| args.arg(name).arg(key).arg(key));
     }
 
     /// Propagates a deletion that the server made itself, such as an expiry or an eviction.

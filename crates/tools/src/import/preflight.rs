@@ -58,6 +58,10 @@ pub(super) async fn run(
             let skew = check_clocks(nodes, !side.has_expiry_times).await?;
             skew.map_or(Ok(()), |loss| losses.add(loss))?;
         }
+        if !side.has_flags && source.sum("stats", |it| it.number("blessed_keys")).await? > 0 {
+            losses
+                .add("the source denies BLESS GET, so its keys lose their protection".to_owned())?;
+        }
         let progress = report.progress("Checking keys", source.key_count().await?);
         let survey = match Survey::read(side, losses, |count| progress.inc(count)).await {
             Ok((survey, ())) => survey,

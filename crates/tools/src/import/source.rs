@@ -46,8 +46,8 @@ pub(super) struct SourceSide {
     pub(super) deployment: Deployment,
     pub(super) can_dump: bool,
     can_measure: bool,
-    /// The source has `BLESS`.
-    has_flags: bool,
+    /// The source has `BLESS`, and the user may run it.
+    pub(super) has_flags: bool,
     /// `PEXPIRETIME` is available. Otherwise, expiry times come from `PTTL` and the tool's clock.
     pub(super) has_expiry_times: bool,
     element_ttls: ElementTtls,

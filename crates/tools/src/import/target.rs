@@ -38,6 +38,7 @@ pub(super) struct Target {
     existing_keys: ExistingKeys,
     /// Valkey lacks `DUMP-DIGEST`.
     has_digests: bool,
+    had_blessed_keys: bool,
     /// The most times that the target can have run each write command, by its lowercase name.
     sent: RefCell<BTreeMap<String, u64>>,
 }
@@ -81,6 +82,7 @@ impl Target {
                 .await?
                 .text("tsubame_version")
                 .is_empty(),
+            had_blessed_keys: side.sum("stats", |it| it.number("blessed_keys")).await? > 0,
             sent: RefCell::default(),
         })
     }
@@ -283,14 +285,19 @@ impl Target {
         Ok(different)
     }
 
-    /// Protects the keys from eviction that have this flag on the source.
+    /// Gives the keys the flag of `BLESS` that they have on the source. RESTORE keeps an old flag.
     async fn bless(&self, keys: &[SourceKey]) -> Result<()> {
-        let blessed =
-            keys.iter().filter(|key| matches!(&key.state, State::Present(dump) if dump.is_blessed));
-        let bless = async |SourceKey { name, .. }: &SourceKey| {
+        let may_be_stale = self.existing_keys == ExistingKeys::Replace
+            && (self.had_blessed_keys || self.sent_count("bless") > 0);
+        let changes = keys.iter().filter_map(|key| match &key.state {
+            State::Present(dump) if dump.is_blessed => Some(("BLESS SET", &key.name)),
+            State::Present(_) if may_be_stale => Some(("BLESS CLEAR", &key.name)),
+            _ => None,
+        });
+        let bless = async |(command, name): (&'static str, &Key)| {
             let result = self.counted(async |report| {
                 report("bless", 1);
-                self.client.cmd("BLESS SET").arg(&name[..]).arg("NO-EVICT").idempotent().await
+                self.client.cmd(command).arg(&name[..]).arg("NO-EVICT").idempotent().await
             });
             // A key that has expired is not created.
             result
@@ -299,7 +306,7 @@ impl Target {
                 .filter(|error| !is_missing(error))
                 .map_or(Ok(()), |error| Err(write_error(name, &error)))
         };
-        try_join_all(blessed.map(&bless)).await.map(drop)
+        try_join_all(changes.map(&bless)).await.map(drop)
     }
 
     fn compares_digest(&self, dump: &Dump) -> bool {

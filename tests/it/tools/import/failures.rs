@@ -17,7 +17,7 @@ use crate::cluster::nodes::{call_node, node_text};
 use crate::memory::database_limits::{connect, set_limits};
 use crate::migration::slots::{info, ok};
 use crate::support::commands::call;
-use crate::support::{Client, Reply, Server, wait_until};
+use crate::support::{Client, Reply, Server, UNCOMPRESSED, wait_until};
 use crate::tools::cluster::{self, address, finish, start_nodes, terminate};
 
 fn pause(target: &Server) {
@@ -304,7 +304,7 @@ fn only_a_cache_may_evict_imported_keys() {
         redis.call('SETEX', n, 999, ('x'):rep(16000)) redis.call('RPUSH', 'large', ('x'):rep(8000)) \
         if n <= 20 then redis.call('BLESS', 'SET', n, 'NO-EVICT') end end",
     );
-    let target = Server::start(&["--compression", "no", "--maxmemory-policy", "allkeys-random"]);
+    let target = Server::start(&[UNCOMPRESSED, &["--maxmemory-policy", "allkeys-random"]].concat());
     let cache = &mut connect(&target, 1);
     ok(&target, &format!("CONFIG SET maxmemory {}", info(&target, "used_memory") + 15_000_000));
     for quota in ["3mb", "0"] {

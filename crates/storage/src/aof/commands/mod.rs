@@ -405,9 +405,10 @@ impl PartWriter {
     }
 }
 
+/// See [`Keyspace::propagate_blessed`](crate::keyspace::Keyspace::propagate_blessed).
 fn write_flag(out: &mut Vec<u8>, key: &[u8], is_blessed: bool) {
     if is_blessed {
-        write_command(out, &[b"BLESS", b"SET", key, b"NO-EVICT"]);
+        write_command(out, &[b"RENAMENX", key, key]);
     }
 }
 
