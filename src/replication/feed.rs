@@ -29,7 +29,7 @@ use crate::replication::become_primary;
 use crate::replication::role::start_backlog;
 use crate::server::Server;
 use crate::server::replication::{
-    NewReplica, ReplId, Replica, ReplicaHandshake, ReplicaState, SyncRequest,
+    DisconnectedReader, NewReplica, ReplId, Replica, ReplicaHandshake, ReplicaState, SyncRequest,
 };
 use crate::session::Message;
 
@@ -100,7 +100,12 @@ impl Drop for ReplicaRegistration {
             && !replica.exceeded_buffer_limit.load(Ordering::Relaxed)
             && let Ok(reader) = server.engine.oplog.read_from(replica.acked(), || {})
         {
-            replication.disconnected_readers.lock().push((reader, monotonic_ms()));
+            let (since_ms, address) = (monotonic_ms(), (replica.ip.clone(), replica.port));
+            replication.disconnected_readers.lock().push(DisconnectedReader {
+                reader,
+                since_ms,
+                address,
+            });
         }
         // Trim first, so that the replica's memory is free by the time it disappears from INFO.
         server.trim_log();
@@ -552,6 +557,9 @@ impl ReplicaFeed {
         replica.is_loading.store(false, Ordering::Relaxed);
         replica.last_input_ms.store(monotonic_ms(), Ordering::Relaxed);
         replica.set_state(ReplicaState::Online);
+        // This link has a reader of its own.
+        let address = (replica.ip.clone(), replica.port);
+        self.server.replication.disconnected_readers.lock().retain(|it| it.address != address);
         let direct_feed =
             DirectFeed::new(replica.clone(), id, reader, self.socket.clone(), notify.clone());
         let registration = FeedRegistration::new(self.server.clone(), direct_feed);

@@ -22,7 +22,7 @@ use crate::replication::abort_failover;
 use crate::replication::failover::{fail_over_to, failover_decision, set_failover_paused};
 use crate::replication::role::free_backlog;
 use crate::server::command::{CommandError, Completion, WaitTarget};
-use crate::server::replication::{Replica, ReplicaState, ServiceRequest};
+use crate::server::replication::{DisconnectedReader, Replica, ReplicaState, ServiceRequest};
 use crate::server::{RejectReason, Server};
 
 const CRON_INTERVAL: Duration = Duration::from_millis(100);
@@ -296,12 +296,14 @@ impl ReplicationService {
         // Beyond these sizes a full sync is cheaper, or a connected replica would be disconnected.
         let bytes_max = snapshot_size_estimate(server).max(SPILL_THRESHOLD_BYTES);
         let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica).hard;
-        replication.disconnected_readers.lock().retain(|(reader, since_ms)| {
-            let is_recent = now_ms.saturating_sub(*since_ms) <= timeout_ms;
-            let behind = end.saturating_sub(reader.position());
-            let is_over_limit = limit > 0 && behind.min(in_memory) > limit;
-            is_recent && !reader.is_cut_off() && behind <= bytes_max && !is_over_limit
-        });
+        replication.disconnected_readers.lock().retain(
+            |DisconnectedReader { reader, since_ms, .. }| {
+                let is_recent = now_ms.saturating_sub(*since_ms) <= timeout_ms;
+                let behind = end.saturating_sub(reader.position());
+                let is_over_limit = limit > 0 && behind.min(in_memory) > limit;
+                is_recent && !reader.is_cut_off() && behind <= bytes_max && !is_over_limit
+            },
+        );
         if !self.feeds.is_empty() || replication.is_replica() || server.strong().is_some() {
             self.no_replicas_since_ms = now_ms;
         }

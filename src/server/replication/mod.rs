@@ -227,6 +227,16 @@ pub struct Replica {
     pub(crate) task: OnceLock<AbortHandle>,
 }
 
+/// Retains the log for a replica that may reconnect soon.
+#[derive(Debug)]
+pub(crate) struct DisconnectedReader {
+    pub(crate) reader: Reader,
+    /// The time of the disconnection, by [`monotonic_ms`].
+    pub(crate) since_ms: u64,
+    /// The replica's IP address and listening port.
+    pub(crate) address: (String, u16),
+}
+
 impl Replica {
     /// Creates the record of a replica that has just requested a synchronization.
     pub fn new(
@@ -393,9 +403,7 @@ pub struct Replication {
     is_enabled: AtomicBool,
     /// No PINGs are sent, so that the replicas can reach the exact end of the log.
     pub(crate) suppresses_pings: AtomicBool,
-    /// Readers that retain the log for recently disconnected replicas, with the disconnect time by
-    /// [`monotonic_ms`].
-    pub(crate) disconnected_readers: Mutex<Vec<(Reader, u64)>>,
+    pub(crate) disconnected_readers: Mutex<Vec<DisconnectedReader>>,
     /// The database that is selected at the current position in the primary's stream.
     selected_db: AtomicU16,
     keeps_backlog: AtomicBool,

@@ -171,6 +171,24 @@ fn disconnected_replica_releases_its_buffer() {
     });
 }
 
+#[test]
+fn log_is_not_retained_for_a_replica_that_has_reconnected() {
+    let options = ["--appendonly", "yes", "--repl-timeout", "9999", "--repl-backlog-size", "16kb"];
+    let (primary, replica) = (Server::start(&[OPTIONS, &options].concat()), start("1"));
+    let client = &mut primary.client();
+    replicaof(&replica, &primary);
+    wait_for(&replica, &primary);
+    assert_replies(
+        client,
+        &[("SET key v", "+OK"), ("WAIT 1 0", ":1"), ("CLIENT KILL TYPE replica", ":1")],
+    );
+    (0..40).for_each(|_| _ = client.call(&["SET", "key", &"v".repeat(100_000)]));
+    wait_for(&replica, &primary);
+    wait_until("the log is trimmed", || {
+        info(client, "repl_backlog_histlen").parse::<u64>().expect("a number") < 2 << 20
+    });
+}
+
 /// Regression test: if the target of a forced failover was behind, the old primary considered the
 /// failover unfinished. It kept clients paused, and would have become primary again on the next
 /// link failure.
