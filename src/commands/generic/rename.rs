@@ -26,6 +26,7 @@ static RENAME: CommandSpec = CommandSpec {
         KeySpec::at(2).with(KeyFlags::OW.union(KeyFlags::UPDATE)),
     ],
     args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
+    reads_values: ReadsValues::UnlessSameKey,
     run: Run::Extending(rename),
     ..CommandSpec::DEFAULT
 };
@@ -45,6 +46,7 @@ static RENAMENX: CommandSpec = CommandSpec {
     ],
     args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
     history: &[("3.2.0", "The old and new names may be equal.")],
+    reads_values: ReadsValues::UnlessSameKey,
     run: Run::Extending(renamenx),
     ..CommandSpec::DEFAULT
 };

@@ -66,7 +66,6 @@ pub(in crate::dispatch) struct ScriptState {
     pub db: u16,
     pub allows_oom: bool,
     pub has_written: bool,
-    pub can_roll_back: bool,
 }
 
 /// Charges the rate for a command of a script, which never waits, and checks the quota. A refusal
@@ -74,7 +73,7 @@ pub(in crate::dispatch) struct ScriptState {
 #[cold]
 pub(in crate::dispatch) fn check_in_script(
     call: &mut Call<'_>,
-    ScriptState { db: script_db, allows_oom, has_written, can_roll_back }: ScriptState,
+    ScriptState { db: script_db, allows_oom, has_written }: ScriptState,
 ) -> CommandResult {
     let Call { executor, client, command, args, .. } = call;
     let (server, limits) = (&executor.server, &mut client.limits);
@@ -88,24 +87,21 @@ pub(in crate::dispatch) fn check_in_script(
         }
     }
     let own_db = command.flags.intersects(Flags::DENYOOM).then_some(client.db);
-    let growing_db = destination(server, command, args).or(own_db);
-    let is_last_chance = command.is_write() && !has_written && !can_roll_back;
-    let Some(db) = growing_db.or(is_last_chance.then_some(client.db)) else { return Ok(()) };
+    let Some(db) = destination(server, command, args).or(own_db) else { return Ok(()) };
     let is_full = if db == script_db {
-        limits.full_db == Some(db)
+        limits.full_db.is_some_and(|full| full == db || executor.is_database_full(db))
     } else {
         limits.script_db = Some(db);
         executor.is_database_full(db)
     };
-    match has_written {
-        _ if !is_full || allows_oom => Ok(()),
-        false if growing_db.is_some() || executor.is_database_overdrawn(db) => {
-            Err(refuse(server, db))
-        }
-        true if can_roll_back && executor.is_database_overdrawn(db) => {
-            Err(Stop::Reject(Box::new(refuse(server, db))).into())
-        }
-        _ => Ok(()),
+    if !is_full || allows_oom {
+        Ok(())
+    } else if !has_written {
+        Err(refuse(server, db))
+    } else if executor.is_database_overdrawn(db) && executor.effects.undo.is_active() {
+        Err(Stop::reject(refuse(server, db)).into())
+    } else {
+        Ok(())
     }
 }
 

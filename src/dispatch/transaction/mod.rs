@@ -285,13 +285,14 @@ impl Call<'_> {
     }
 
     /// Runs a transaction that has all its keys and is never restarted. It has an undo log only if
-    /// it `may_read` from tiered storage, and can fail only because of such a read.
+    /// it `may_read` from tiered storage or uses a full database, and can fail only for these reasons.
     pub(super) fn run_once<R>(
         &mut self,
         may_read: bool,
         body: impl FnOnce(&mut Self) -> Result<R, Stop>,
     ) -> Result<R, Stop> {
-        if !may_read || self.client.flags.intersects(ClientFlags::REPLAY) {
+        let may_fail = may_read || self.client.limits.full_db.is_some();
+        if !may_fail || self.client.flags.intersects(ClientFlags::REPLAY) {
             return body(self);
         }
         let covers_keyspace = self.executor.effects.locks.covers_keyspace;

@@ -474,7 +474,6 @@ impl Script<'_> {
                 db,
                 allows_oom: self.callee.flags().allow_oom,
                 has_written: self.has_written,
-                can_roll_back: !self.is_in_transaction && call.executor.can_restart(),
             };
             admission::database_limits::check_in_script(call, script)?;
         }

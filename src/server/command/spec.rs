@@ -513,6 +513,8 @@ pub type FindKeysFn = fn(&Args<'_>) -> Option<KeyPositions>;
 pub enum ReadsValues {
     /// Those of all keys without the flag `OW`.
     UnlessOverwritten,
+    /// The same, but none if the first two arguments are equal.
+    UnlessSameKey,
     /// The command uses only names, types, expiry times and access statistics.
     Never,
     /// The command needs only the length or size, which the stub of a large value holds.

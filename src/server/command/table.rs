@@ -138,6 +138,7 @@ impl Command {
     pub fn value_keys(&self, args: &Args<'_>) -> impl Iterator<Item = usize> + use<> {
         let (reads_any, skipped) = match self.spec.reads_values {
             ReadsValues::UnlessOverwritten | ReadsValues::Size => (true, KeyFlags::OW),
+            ReadsValues::UnlessSameKey => (args.get(1) != args.get(2), KeyFlags::OW),
             ReadsValues::Never => (false, KeyFlags::empty()),
             ReadsValues::If(reads) => (reads(args), KeyFlags::empty()),
         };

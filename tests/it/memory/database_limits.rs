@@ -190,11 +190,11 @@ fn script_that_deletes_first_is_refused_as_a_whole() {
             let commands = if is_queued { &commands[..] } else { &commands[1..2] };
             reply = pipeline(client, commands.to_vec()).pop().expect("a reply").to_string();
         }
-        assert!(reply.contains(OVER_QUOTA), "{reply}");
+        assert!(reply.ends_with(&OVER_QUOTA[1..]), "{reply}");
         assert!(is_close(stat(client, 1, "used_memory"), MB));
         assert_eq!(call(client, "LLEN tokens"), format!(":{}", 300 - count(client, "key*")));
-        let release = ["EVAL", "return redis.call('del', 'key0')", "0"];
-        assert_eq!(client.call(&release).to_string(), ":1");
+        let release = vec!["EVAL", "return redis.call('del', redis.call('keys', 'k*')[1])", "0"];
+        assert_eq!(pipeline(client, [vec!["MULTI"], release, vec!["EXEC"]])[2].to_string(), "[:1]");
     }
 }
 

@@ -43,7 +43,8 @@ impl ShardSet {
 
     #[inline]
     pub fn contains(&self, shard: usize) -> bool {
-        self.words[shard / 64] >> (shard % 64) & 1 != 0
+        // The remainder replaces a bounds check, which several lookups of each command would repeat.
+        self.words[shard / 64 % WORDS] >> (shard % 64) & 1 != 0
     }
 
     pub fn is_empty(&self) -> bool {

@@ -19,6 +19,9 @@ use crate::common::{Error, Node, Result, Session, wait_for};
 /// progress that a failure loses.
 const SLOTS_PER_MIGRATION: usize = 1024;
 
+/// A target cannot evict keys while it imports them, so one migration moves at most 1/N of a cache.
+const CACHE_DIVISOR: usize = 8;
+
 /// An entry of `CLUSTER GETSLOTMIGRATIONS`.
 struct Job(HashMap<String, Value>);
 
@@ -91,6 +94,14 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     Ok(())
 }
 
+/// Returns the slots of one migration. `source` has the slots that remain after its `moves`.
+fn chunk_slots(source: &Member, moves: &[Move]) -> usize {
+    let has_cache = source.info.database_stats().values().any(|it| it.is_cache && it.bytes > 0);
+    let slots = source.slots.len() + moves.iter().map(|it| it.slots.len()).sum::<u16>();
+    let share = (usize::from(slots) / CACHE_DIVISOR).clamp(1, SLOTS_PER_MIGRATION);
+    if has_cache { share } else { SLOTS_PER_MIGRATION }
+}
+
 async fn run_source(
     session: &Session,
     members: &[Member],
@@ -99,7 +110,8 @@ async fn run_source(
     progress: &ProgressBar,
 ) -> Result<()> {
     for Move { source, target, slots } in moves {
-        for chunk in slots.iter().collect::<Vec<u16>>().chunks(SLOTS_PER_MIGRATION) {
+        let chunk_slots = chunk_slots(&members[*source], moves);
+        for chunk in slots.iter().collect::<Vec<u16>>().chunks(chunk_slots) {
             let slots = chunk.iter().copied().collect();
             migrate(session, &members[*source], &members[*target], &slots, allows_eviction).await?;
             progress.inc(chunk.len() as u64);

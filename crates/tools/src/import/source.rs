@@ -64,7 +64,7 @@ struct Connections {
 
 /// One database of the source.
 pub(super) struct Source<'a> {
-    side: &'a SourceSide,
+    pub(super) side: &'a SourceSide,
     pub(super) number: u32,
     connections: Rc<Connections>,
 }

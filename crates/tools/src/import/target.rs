@@ -32,8 +32,9 @@ pub(super) struct Target {
     pub(super) client: Client,
     payloads: PayloadClient,
     number: u32,
-    /// The primaries on which this database is a cache, so that it may evict keys.
+    /// The primaries if this database is a cache on all of them, and its evictions at the start.
     cache_nodes: Vec<Node>,
+    evicted_keys: u64,
     ttl_tolerance_ms: u64,
     existing_keys: ExistingKeys,
     /// Valkey lacks `DUMP-DIGEST`.
@@ -66,13 +67,12 @@ impl Target {
         is_exact: bool,
         existing_keys: ExistingKeys,
     ) -> Result<Self> {
-        let mut cache_nodes = Vec::new();
-        for node in &side.primaries {
-            cache_nodes.extend(node.database_stats(number).await?.is_cache.then(|| node.clone()));
-        }
+        let stats = try_join_all(side.primaries.iter().map(|it| it.database_stats(number))).await?;
+        let is_cache = stats.iter().all(|it| it.is_cache);
         Ok(Self {
             number,
-            cache_nodes,
+            cache_nodes: if is_cache { side.primaries.clone() } else { Vec::new() },
+            evicted_keys: stats.iter().map(|it| it.evicted_keys).sum(),
             client: side.connector.connect_to_keys(&side.address, number).await?,
             payloads: PayloadClient::new(side, number),
             ttl_tolerance_ms: if is_exact { 0 } else { TTL_TOLERANCE_MS },
@@ -103,7 +103,8 @@ impl Target {
 
     async fn is_overflowing_cache(&self) -> Result<bool> {
         let stats = self.cache_nodes.iter().map(|node| node.database_stats(self.number));
-        Ok(try_join_all(stats).await?.iter().any(|it| it.evicted_keys > 0))
+        Ok(try_join_all(stats).await?.iter().map(|it| it.evicted_keys).sum::<u64>()
+            > self.evicted_keys)
     }
 
     /// Deletes the failed `keys` that a cache may have evicted, and removes them from the list. An
@@ -192,7 +193,7 @@ impl Target {
             present.extend(others.into_iter().map(|(key, _)| key));
         }
         self.write(source, &absent, &present).await?;
-        self.bless(keys).await?;
+        self.bless(source, keys).await?;
         let mut different = match self.find_different(&present, Purpose::AfterWrite).await {
             // The digest of a huge value can time out, which must not keep other keys in a backup.
             Err(error) if source.is_none() => {
@@ -286,8 +287,8 @@ impl Target {
     }
 
     /// Gives the keys the flag of `BLESS` that they have on the source. RESTORE keeps an old flag.
-    async fn bless(&self, keys: &[SourceKey]) -> Result<()> {
-        let may_be_stale = self.existing_keys == ExistingKeys::Replace
+    async fn bless(&self, source: Option<&Source<'_>>, keys: &[SourceKey]) -> Result<()> {
+        let may_be_stale = source.is_some_and(|it| it.side.has_flags)
             && (self.had_blessed_keys || self.sent_count("bless") > 0);
         let changes = keys.iter().filter_map(|key| match &key.state {
             State::Present(dump) if dump.is_blessed => Some(("BLESS SET", &key.name)),
@@ -351,9 +352,9 @@ impl Target {
             report("restore", small);
             batch.run().await
         });
-        for (name, result) in names.zip(replies.await.into_results()) {
+        for (at, (name, result)) in names.zip(replies.await.into_results()).enumerate() {
             let reply = result.map_err(|error| write_error(name, &error))?;
-            if !replaces && matches!(reply, Value::Int(1)) {
+            if !replaces && at >= absent.len() && matches!(reply, Value::Int(1)) {
                 return Err(write_error(name, &"a client has created it"));
             }
         }

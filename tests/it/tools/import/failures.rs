@@ -13,6 +13,7 @@ use super::{
     DEBUG, USER, digests, eval, expect_prompt, fail, failed, follow, restrict, spawn, spawn_line,
     spawn_with, start_cluster, succeed, succeeded, write,
 };
+use crate::backup::Storage;
 use crate::cluster::nodes::{call_node, node_text};
 use crate::memory::database_limits::{connect, set_limits};
 use crate::migration::slots::{info, ok};
@@ -301,15 +302,22 @@ fn only_a_cache_may_evict_imported_keys() {
     eval(
         &source,
         "redis.call('SELECT', 1) for n = 1, 1000 do \
-        redis.call('SETEX', n, 999, ('x'):rep(16000)) redis.call('RPUSH', 'large', ('x'):rep(8000)) \
+        redis.call('SETEX', n, 999, ('x'):rep(16000)) redis.call('RPUSH', 'large', ('x'):rep(8500)) \
         if n <= 20 then redis.call('BLESS', 'SET', n, 'NO-EVICT') end end",
     );
     let target = Server::start(&[UNCOMPRESSED, &["--maxmemory-policy", "allkeys-random"]].concat());
     let cache = &mut connect(&target, 1);
     ok(&target, &format!("CONFIG SET maxmemory {}", info(&target, "used_memory") + 15_000_000));
-    for quota in ["3mb", "0"] {
+    ok(&source, "SAVE");
+    let file = source.dir().join("dump.rdb");
+    let restore = format!("restore {} --to {}", file.display(), address(&target));
+    for (quota, restores) in [("3mb", false), ("3mb", true), ("0", false), ("0", true)] {
         set_limits(cache, &format!("0 evict none, 1 evict all maxmemory {quota}"));
-        let report = succeed(&target, &source, "");
+        let report = if restores {
+            Storage::directory().succeed(&restore)
+        } else {
+            succeed(&target, &source, "")
+        };
         assert!(report["warnings"].to_string().contains("database 1 has evicted"), "{report:#}");
         assert_eq!(
             (info(&target, "blessed_keys"), call_node(&target, "DBSIZE")),
@@ -317,7 +325,7 @@ fn only_a_cache_may_evict_imported_keys() {
         );
         // No part of a value remains.
         assert!(matches!(call(cache, "LLEN large").as_str(), ":0" | ":1000"));
-        write(&target, &["FLUSHALL SYNC", "CONFIG RESETSTAT"]);
+        write(&target, &["FLUSHALL SYNC"]);
     }
     ok(&target, "CONFIG SET maxmemory 0");
     set_limits(cache, "0 evict all, 1 evict volatile maxmemory 12mb");
