@@ -22,8 +22,14 @@ function connect({ kind, host, ports, name, password, tls: files }) {
   const options = { password, tls, maxRetriesPerRequest: null };
   const nodes = ports.map((port) => ({ host, port }));
   if (kind === "cluster") {
-    // The default of 1 s includes the TLS handshake. On a busy machine, Redis exceeds it too.
-    return new Cluster(nodes, { redisOptions: options, slotsRefreshTimeout: 10_000 });
+    return new Cluster(nodes, {
+      redisOptions: options,
+      // The default of 1 s includes the TLS handshake. On a busy machine, Redis exceeds it too.
+      slotsRefreshTimeout: 10_000,
+      // BullMQ 6.7 reconnects when BZPOPMIN is overdue, and waits for `connect()`. ioredis 5.11
+      // never settles that promise if its ready check picks a dead primary, also with Redis.
+      enableReadyCheck: false,
+    });
   }
   if (kind === "server") return new Redis({ ...nodes[0], ...options });
   const discovery = { name, sentinels: nodes, sentinelTLS: tls, enableTLSForSentinelMode: true };
