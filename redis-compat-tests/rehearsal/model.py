@@ -106,6 +106,16 @@ class Model:
         possible = self.possible(key, start)
         require(value in possible, f"{key} is {value!r:.80}, but must be in {possible!r:.200}")
 
+    def check_ttl(self, key: str, ttl: int, start: float) -> None:
+        """Checks a TTL in seconds, rounded up, of a read that began at `start`. -2 is missing."""
+        versions, now = self.versions.get(key, []), time.time()
+        if ttl == -2:
+            is_possible = None in self.possible(key, start)
+        else:
+            is_possible = ttl >= 0 and any(it.expiry_min - now <= ttl < it.expiry_max - start + 1
+                                           for it in versions if start <= it.expiry_max)
+        require(is_possible, f"{key} has the TTL {ttl} at {now}, but must be in {versions!r:.300}")
+
 
 class Message(str):
     """An argument that counts how often redis-py sends it. Only a retry explains a duplicate."""

@@ -58,7 +58,7 @@ class Rehearsal:
 
     def perform_all(self) -> None:
         for name in ("start_on_redis", "migrate_from_redis", "create_indexes", "add_cache",
-                     "limit_memory"):
+                     "use_newer_commands", "limit_memory"):
             self.perform(name)
         groups = [names for names in self.deployment.TASKS
                   if any(re.search(self.options.only, name.replace("_", " ")) for name in names)]
@@ -76,6 +76,7 @@ class Rehearsal:
             if time.monotonic() >= end:
                 break
         self.perform("run_undisturbed", time.monotonic() + seconds * UNDISTURBED_SHARE)
+        self.perform("remove_member_ttls")
         self.perform("migrate_to_redis")
         self.fleet.stop(self.fleet)
         # Nothing writes the catalog again, so this finds a key that any task has damaged.

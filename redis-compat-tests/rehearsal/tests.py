@@ -34,6 +34,13 @@ class ModelTests(unittest.TestCase):
         self.write("new", ttl=-1)
         self.check(None)
 
+    def test_a_ttl_must_match_the_last_write(self):
+        start = time.time()
+        self.write("new", ttl=3600)
+        self.model.check_ttl("key", 3600, start)
+        for ttl in -2, -1, 3000, 4000:
+            self.assertRaises(Failure, self.model.check_ttl, "key", ttl, start)
+
     def test_a_failed_write_has_either_result(self):
         with suppress(OSError), self.model.write("key", "new"):
             raise OSError

@@ -4,10 +4,11 @@ from .base import Endpoint, Fleet
 from .cache import Previews
 from .jobs import Jobs
 from .messaging import Chat, Orders
+from .publishing import Publishing
 from .search import Search
 from .web import Catalog, Limits, Locks, Pages, Sessions
 
-# These start on Redis, after `Catalog`. `Search` and `Previews` run only between the migrations.
+# These start on Redis, after `Catalog`. The others run only between the migrations.
 PORTABLE = [Pages, Sessions, Locks, Limits, Chat, Orders, Jobs]
 
-__all__ = ["PORTABLE", "Catalog", "Endpoint", "Fleet", "Jobs", "Previews", "Search"]
+__all__ = ["PORTABLE", "Catalog", "Endpoint", "Fleet", "Jobs", "Previews", "Publishing", "Search"]

@@ -10,6 +10,7 @@ from ..model import Model
 from .base import Application, Endpoint
 
 IMAGE_BYTES_MAX = 16 << 10
+BLESSED_KEY = "placeholder"
 
 
 class Previews(Application):
@@ -27,7 +28,10 @@ class Previews(Application):
         self.cache = cachelib.RedisCache(self.client, default_timeout=0)
 
     def set_up(self) -> None:
-        """Writes about twice the quota."""
+        """Writes about twice the quota, after one image that must never be evicted."""
+        self.placeholder = self.random.randbytes(1 << 10)
+        self.cache.set(BLESSED_KEY, self.placeholder)
+        self.client.execute_command("BLESS", "SET", BLESSED_KEY, "NO-EVICT")
         self.model = Model(self.promises)
         count = 4 * self.fleet.shards * self.QUOTA_BYTES // IMAGE_BYTES_MAX
         self.keys = [f"preview:{number}" for number in range(count)]
@@ -52,3 +56,6 @@ class Previews(Application):
         """Reads more than the rate allows at once."""
         for key in self.random.sample(self.keys, self.RATE // 5):
             self.check(key)
+        require(self.cache.get(BLESSED_KEY) == self.placeholder, "the blessed key is lost")
+        flags = self.client.execute_command("BLESS", "GET", BLESSED_KEY)
+        require(list(flags) == [b"NO-EVICT"], f"the blessed key has the flags {flags}")

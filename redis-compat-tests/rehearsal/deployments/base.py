@@ -13,12 +13,13 @@ import redis
 from topology import TopologyError
 
 from .. import Failure, require
-from ..applications import PORTABLE, Catalog, Endpoint, Fleet, Previews, Search
+from ..applications import PORTABLE, Catalog, Endpoint, Fleet, Previews, Publishing, Search
 from ..model import keeps_growing
 from ..site import Node, Site
 
 MEMORY_SHARE = 0.8
-WARM_UP_SECONDS = 30
+# Exceeds `repl-timeout`, for which a primary retains its log for a replica that was removed.
+WARM_UP_SECONDS = 75
 
 
 def task(*guides: str, errors: tuple[str, ...] = ()):
@@ -175,6 +176,25 @@ class Deployment:
         for node in self.primaries():
             self.site.wait(f"{node} evicts from the cache", lambda: cache_info(node)["evicted_keys"])
 
+    @task("reference/newer-commands")
+    def use_newer_commands(self) -> None:
+        self.fleet.add([Publishing], self.endpoint())
+
+    @task("moving")
+    def remove_member_ttls(self) -> None:
+        """Prepares the migration to Redis, which can neither load nor replicate these TTLs."""
+        def count_keys() -> int:
+            return sum(node.info("keyspace")["db0"]["subexpiry"] for node in self.primaries())
+
+        site, members = self.site, Publishing.ARTICLES
+        self.fleet.remove(Publishing)
+        site.documented("subexpiry")
+        require(count_keys(), "INFO does not count the sets with member TTLs")
+        for tag in Publishing.TAGS:
+            site.run("redis-cli", *site.tls, "-c", "-e", "-p", self.primary().port,
+                     *site.documented("spersist", tag, "members", len(members), *members))
+        site.wait("no member has a TTL", lambda: not count_keys())
+
     @task("tuning")
     def limit_memory(self) -> None:
         """Sets maxmemory so that the compressed data and the buffers take 80% of it."""
@@ -311,8 +331,7 @@ class Deployment:
 
 
 def database_limits(quota: int = Previews.QUOTA_BYTES) -> str:
-    """Database 0 follows maxmemory-policy."""
-    return f"{Previews.DB} evict all maxmemory {quota} rate {Previews.RATE}"
+    return f"0 evict none, {Previews.DB} evict all maxmemory {quota} rate {Previews.RATE}"
 
 
 @contextmanager
