@@ -6,7 +6,6 @@ import socket
 import ssl
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 
 import redis
@@ -18,6 +17,8 @@ from ..model import keeps_growing
 from ..site import Node, Site
 
 MEMORY_SHARE = 0.8
+DATABASE_LIMITS = (f"0 evict none, {Previews.DB} evict all maxmemory {Previews.QUOTA_BYTES} "
+                   f"rate {Previews.RATE}")
 # Exceeds `repl-timeout`, for which a primary retains its log for a replica that was removed.
 WARM_UP_SECONDS = 75
 
@@ -48,7 +49,7 @@ class Deployment:
         # The settings of each new Tsubame node. `limit_memory` lowers the limit.
         self.settings = {"maxmemory": (40 if site.options.small else 100) << 20,
                          "maxmemory-policy": "volatile-lru", "backup-url": f"file://{self.backups}",
-                         "database-limits": database_limits()}
+                         "database-limits": DATABASE_LIMITS}
 
     def endpoint(self) -> Endpoint:
         return self.endpoint_at("server", [self.primary().port])
@@ -276,7 +277,7 @@ class Deployment:
         shutil.rmtree(site.directory / "nightly")
         self.rewrite_aof(primary)
 
-    @task("backup", "database-limits", errors=("^BusyLoadingError",))
+    @task("backup", errors=("^BusyLoadingError",))
     def undo_flushall(self) -> None:
         """Restores the continuous backup. The applications then expect all of their writes."""
         site = self.site
@@ -290,9 +291,8 @@ class Deployment:
                 site.wait(f"{node} has uploaded that time", lambda: (
                     time.time() - node.info("backup")["backup_lag_seconds"] > before + 1))
             site.tsubame("backup list", self.backups, expect="can be restored", tls=False)
-            with without_quota(self.primaries()):
-                site.tsubame("backup restore", self.backups, "--to", self.primary().address,
-                             "--at", int(before * 1000), expect="Restored")
+            site.tsubame("backup restore", self.backups, "--to", self.primary().address,
+                         "--at", int(before * 1000), expect="Restored")
 
     @task()
     def run_undisturbed(self, until: float) -> None:
@@ -328,20 +328,6 @@ class Deployment:
                 if keeps_growing(series, tolerance):
                     return summary
         return None
-
-
-def database_limits(quota: int = Previews.QUOTA_BYTES) -> str:
-    return f"0 evict none, {Previews.DB} evict all maxmemory {quota} rate {Previews.RATE}"
-
-
-@contextmanager
-def without_quota(nodes: list[Node]):
-    """A restore or a slot migration fails if its target has to evict a key."""
-    for node in nodes:
-        node.configure("database-limits", database_limits(quota=0))
-    yield
-    for node in nodes:
-        node.configure("database-limits", database_limits())
 
 
 def in_parallel(action, nodes: list[Node]) -> None:

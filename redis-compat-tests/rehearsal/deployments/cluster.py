@@ -8,7 +8,7 @@ import time
 from ..applications import Endpoint, Jobs, Previews, Search
 from ..model import CLUSTER_DOWN, DEMOTED, DISCONNECTED, DISK_FULL, TRY_AGAIN
 from ..site import Node
-from .base import Deployment, in_parallel, task, without_quota
+from .base import Deployment, in_parallel, task
 
 SETTINGS = {"cluster-enabled": "yes", "tls-cluster": "yes", "cluster-node-timeout": 5000}
 CACHE_SETTINGS = {
@@ -159,12 +159,11 @@ class Cluster(Deployment):
             self.require_unhealthy(f"{node} refuses writes")
         node.wait_for(aof_last_write_status="ok")
 
-    @task("cluster", "database-limits", errors=(TRY_AGAIN,))
+    @task("cluster", errors=(TRY_AGAIN,))
     def add_shard(self) -> None:
         new = [self.new_node(), self.new_node()]
-        with without_quota(new):
-            self.site.tsubame("cluster add-node", self.nodes[0].address,
-                              *(node.address for node in new), expect="4 shard(s) and 8 node(s)")
+        self.site.tsubame("cluster add-node", self.nodes[0].address,
+                          *(node.address for node in new), expect="4 shard(s) and 8 node(s)")
         self.nodes += new
 
     @task("cluster", errors=(DISCONNECTED, TRY_AGAIN, CLUSTER_DOWN))
@@ -172,5 +171,5 @@ class Cluster(Deployment):
         shard = self.nodes[-2:]
         primary = next(filter(Node.is_primary, shard))
         self.site.tsubame("cluster remove-node", self.nodes[0].address, primary.address, "--shard",
-                          "--allow-eviction", expect="3 shard(s) and 6 node(s)")
+                          expect="3 shard(s) and 6 node(s)")
         in_parallel(self.retire, shard)
