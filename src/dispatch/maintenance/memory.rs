@@ -354,10 +354,15 @@ impl Executor {
         let (relief, max) = (self.evict_some(limit), limit.bytes);
         let lacks_policy = !self.may_evict();
         if relief.is_ok() {
-            // Without an eviction policy, writes may not exceed the limit at all.
+            // Without an eviction policy, writes may not exceed the limit at all. The debt of locked
+            // keys cannot be paid, so it must not make room for them either.
+            let must_wait = lacks_policy
+                || compaction != MemoryPressure::None
+                    && self.store().lock_table.has_owners()
+                    && self.server.memory_above(max) > max / SLACK_DIVISOR;
             return match compaction {
-                MemoryPressure::Behind if lacks_policy => MemoryPressure::Outrun,
-                MemoryPressure::Blocked if lacks_policy => MemoryPressure::Stalled,
+                MemoryPressure::Behind if must_wait => MemoryPressure::Outrun,
+                MemoryPressure::Blocked if must_wait => MemoryPressure::Stalled,
                 _ => compaction,
             };
         }

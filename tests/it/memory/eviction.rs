@@ -351,12 +351,10 @@ fn writes_wait_for_a_script_that_holds_the_keys_to_evict() {
         let before = if keys.is_empty() { read_cold } else { "" };
         let mut holder = Holder::start(&server, Form::Eval, keys, before, "");
         thread::scope(|scope| {
-            // They exceed the limit by more than the megabyte that a correction of the accounting
-            // can take away.
             let writes =
-                scope.spawn(|| set_all(&mut writer, &key_names("{b}new:", 2000), 1000, &[]));
+                scope.spawn(|| set_all(&mut writer, &key_names("{b}new:", 1500), 1000, &[]));
             wait_until("eviction is blocked", || {
-                writes.is_finished() || info(client, "current_eviction_exceeded_time") > 200
+                writes.is_finished() || info(client, "current_eviction_exceeded_time") > 500
             });
             let (evicted, has_waited) = (info(client, "evicted_keys"), !writes.is_finished());
             assert_eq!(holder.release(), "$-1");
