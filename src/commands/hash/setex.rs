@@ -32,17 +32,7 @@ static HSETEX: CommandSpec = CommandSpec {
             &[Arg::pure_token("fnx", "FNX"), Arg::pure_token("fxx", "FXX")],
         )
         .optional(),
-        Arg::one_of(
-            "expiration",
-            &[
-                Arg::integer("seconds").token("EX"),
-                Arg::integer("milliseconds").token("PX"),
-                Arg::unix_time("unix-time-seconds").token("EXAT"),
-                Arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                Arg::pure_token("keepttl", "KEEPTTL"),
-            ],
-        )
-        .optional(),
+        Arg::EXPIRATION,
         Arg::block(
             "fields",
             &[

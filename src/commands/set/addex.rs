@@ -19,17 +19,7 @@ static SADDEX: CommandSpec = CommandSpec {
         Arg::key("key"),
         Arg::one_of("condition", &[Arg::pure_token("mnx", "MNX"), Arg::pure_token("mxx", "MXX")])
             .optional(),
-        Arg::one_of(
-            "expiration",
-            &[
-                Arg::integer("seconds").token("EX"),
-                Arg::integer("milliseconds").token("PX"),
-                Arg::unix_time("unix-time-seconds").token("EXAT"),
-                Arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                Arg::pure_token("keepttl", "KEEPTTL"),
-            ],
-        )
-        .optional(),
+        Arg::EXPIRATION,
         MEMBERS,
     ],
     run: Run::OnShard(saddex),

@@ -96,17 +96,7 @@ static MSETEX: CommandSpec = CommandSpec {
         Arg::block("data", &[Arg::key("key"), Arg::string("value")]).multiple(),
         Arg::one_of("condition", &[Arg::pure_token("nx", "NX"), Arg::pure_token("xx", "XX")])
             .optional(),
-        Arg::one_of(
-            "expiration",
-            &[
-                Arg::integer("seconds").token("EX"),
-                Arg::integer("milliseconds").token("PX"),
-                Arg::unix_time("unix-time-seconds").token("EXAT"),
-                Arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                Arg::pure_token("keepttl", "KEEPTTL"),
-            ],
-        )
-        .optional(),
+        Arg::EXPIRATION,
     ],
     tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
     run: Run::OnShard(msetex),

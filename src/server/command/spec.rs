@@ -360,6 +360,19 @@ pub struct Arg {
 }
 
 impl Arg {
+    /// The expiry options of `MSETEX`, `HSETEX` and `SADDEX`.
+    pub const EXPIRATION: Self = Self::one_of(
+        "expiration",
+        &[
+            Self::integer("seconds").token("EX"),
+            Self::integer("milliseconds").token("PX"),
+            Self::unix_time("unix-time-seconds").token("EXAT"),
+            Self::unix_time("unix-time-milliseconds").token("PXAT"),
+            Self::pure_token("keepttl", "KEEPTTL"),
+        ],
+    )
+    .optional();
+
     const fn new(name: &'static str, kind: ArgKind) -> Self {
         Self {
             name,
