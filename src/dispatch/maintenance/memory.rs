@@ -100,6 +100,8 @@ pub struct EvictionState {
     sampler: Option<Box<Sampler>>,
     /// The next eviction cycle must take a new census.
     needs_census: bool,
+    /// A slot import was running when this cycle began, so the caches have given way first.
+    has_seen_import: bool,
 }
 
 #[derive(Debug)]
@@ -393,11 +395,12 @@ impl Executor {
     }
 
     pub(super) fn evict_some(&mut self, mut limit: MemoryLimit) -> Relief {
+        self.eviction.has_seen_import = self.store().importing.has_any();
         if !limit.db.map_or_else(|| self.may_evict(), |db| self.may_evict_from(db)) {
             let is_exceeded = self.check_memory_limit(limit, limit.db)?.is_some();
             return if is_exceeded { Err(Shortfall::Exhausted) } else { Ok(()) };
         } else if limit.db.is_none()
-            && self.store().importing.has_any()
+            && self.eviction.has_seen_import
             && let Some(relief) = self.evict_from_caches(limit)
         {
             return relief;
@@ -408,14 +411,20 @@ impl Executor {
         })
     }
 
-    /// Makes room for a slot import in the databases with `evict all`, starting with the largest.
-    /// Returns `None` if they have no more keys to evict.
-    #[cold]
-    fn evict_from_caches(&mut self, limit: MemoryLimit) -> Option<Relief> {
+    /// Returns the databases with `evict all` that can give way to a slot import.
+    fn caches(&self) -> Vec<u16> {
         let (store, limits) = (self.store(), &self.server.config.database_limits);
         let mut caches = Vec::from_iter(limits.all().range(..store.databases()).map(|it| *it.0));
         // With tiered storage, most of these keys take almost no memory.
         caches.retain(|db| limits.is_cache(*db) && self.may_evict_from(*db) && !store.is_tiered());
+        caches
+    }
+
+    /// Makes room for a slot import in the caches, starting with the largest.
+    /// Returns `None` if they have no more keys to evict.
+    #[cold]
+    fn evict_from_caches(&mut self, limit: MemoryLimit) -> Option<Relief> {
+        let mut caches = self.caches();
         while let Some(&db) = caches.iter().max_by_key(|db| self.store().totals.memory(**db)) {
             if !self.may_write(BackgroundWriter::Eviction) {
                 return Some(Err(Shortfall::Waiting));
@@ -543,33 +552,31 @@ impl Executor {
         // A `NOEVICT` import gives up its keys before any database other than a cache does.
         if server.engine.store.importing.has_any()
             && !db.is_some_and(|db| server.config.database_limits.is_cache(db))
-            && server.slot_migrations.record_memory_shortage()
+            && (!self.eviction.has_seen_import || server.slot_migrations.record_memory_shortage())
         {
             return Err(Shortfall::Waiting);
         }
         Ok(Some(free_sequence))
     }
 
-    /// Returns `true` if the memory in use is within `max`. Otherwise, the `NOEVICT` imports fail,
-    /// unless memory is being freed or a cache can give way.
+    /// Returns `true` if the memory in use is within `max`, not counting caches. Otherwise, the
+    /// `NOEVICT` imports fail, unless memory is being freed.
     pub fn has_room_for_import(&mut self, max: u64) -> bool {
         self.publish_memory();
+        self.eviction.has_seen_import = true;
         self.demote_for_import().unwrap_or_else(|| {
-            let limit = MemoryLimit::new(max, true);
+            // The writers of a cache fill it again at once, so it may never get down to `max`.
+            let full = MemoryLimit::new(self.server.config.maxmemory.get(), false);
+            if self.evict_from_caches(MemoryLimit::new(max, false)).is_some_and(|it| it.is_err())
+                && self.excess_after_compaction(full) > 0
+            {
+                return false;
+            }
+            let cache_bytes = self.caches().into_iter().map(|db| self.store().totals.memory(db));
+            let limit = MemoryLimit::new(max + cache_bytes.sum::<u64>(), true);
             self.compact_if_needed(limit, true);
-            if self.server.memory_above(max) == 0 {
-                return true;
-            }
-            match self.evict_from_caches(limit) {
-                // The writers of a cache fill the room again at once.
-                Some(relief) => {
-                    relief.is_ok() && self.server.memory_above(max) <= max / SLACK_DIVISOR
-                }
-                None => {
-                    self.check_memory_limit(limit, None).is_ok()
-                        && self.server.memory_above(max) == 0
-                }
-            }
+            matches!(self.check_memory_limit(limit, None), Ok(None))
+                && self.server.memory_above(limit.bytes) == 0
         })
     }
 

@@ -329,6 +329,33 @@ fn only_a_cache_gives_way_to_moved_slots() {
     }
 }
 
+/// Its writers keep the target at its limit, and are evicting when an import starts.
+#[test]
+#[ignore = "slow"]
+fn slots_move_into_a_busy_cache() {
+    let options = ["--threads", "4", "--database-limits", "0 evict all", "--maxmemory", "20mb"];
+    let nodes = [(); 2].map(|()| Server::start(&[OPTIONS, UNCOMPRESSED, &options].concat()));
+    let [a, b] = nodes.each_ref().map(address);
+    succeed(&format!("create --replicas 0 {a} {b}"));
+    let client = &mut nodes[1].client();
+    (0..2000).for_each(|n| _ = client.call(&["SETRANGE", &format!("k{n}"), "16000", "x"]));
+    let (is_done, count) = (&AtomicBool::new(false), &AtomicU64::new(0));
+    std::thread::scope(|scope| {
+        for mut client in [(); 3].map(|()| nodes[0].client()) {
+            scope.spawn(move || {
+                let numbers = std::iter::repeat_with(|| count.fetch_add(1, Ordering::Relaxed));
+                for n in numbers.take_while(|n| *n < 500_000 && !is_done.load(Ordering::Relaxed)) {
+                    run(&mut client, &format!("SETRANGE {{b}}{n} 16000 x"));
+                }
+            });
+        }
+        wait_until("the cache is full", || info(&nodes[0], "evicted_keys") > 0);
+        let report = finish(spawn(&format!("remove-node {a} {b}")));
+        is_done.store(true, Ordering::Relaxed);
+        assert!(report["error"].is_null(), "{report:#}");
+    });
+}
+
 #[test]
 fn a_large_key_in_a_sample_counts_once() {
     let nodes: [Server; 2] = start_nodes();
