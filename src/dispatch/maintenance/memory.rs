@@ -567,12 +567,13 @@ impl Executor {
         self.demote_for_import().unwrap_or_else(|| {
             // The writers of a cache fill it again at once, so it may never get down to `max`.
             let full = MemoryLimit::new(self.server.config.maxmemory.get(), false);
-            if self.evict_from_caches(MemoryLimit::new(max, false)).is_some_and(|it| it.is_err())
-                && self.excess_after_compaction(full) > 0
-            {
+            let relief = self.evict_from_caches(MemoryLimit::new(max, false));
+            if relief.is_some_and(|it| it.is_err()) && self.excess_after_compaction(full) > 0 {
                 return false;
             }
-            let cache_bytes = self.caches().into_iter().map(|db| self.store().totals.memory(db));
+            // An exhausted cache has only blessed and imported keys.
+            let caches = if relief.is_some() { self.caches() } else { Vec::new() };
+            let cache_bytes = caches.into_iter().map(|db| self.store().totals.memory(db));
             let limit = MemoryLimit::new(max + cache_bytes.sum::<u64>(), true);
             self.compact_if_needed(limit, true);
             matches!(self.check_memory_limit(limit, None), Ok(None))
