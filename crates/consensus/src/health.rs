@@ -117,7 +117,10 @@ impl Health {
         if usable.clone().count() < needed {
             return Some(Fault::Peers);
         }
-        let reaching = usable.filter(|it| !it.0.closed_ports.contains(me)).count();
+        // A node whose heartbeats fail discards its probes, so it cannot contradict the others.
+        let is_disputed = usable.clone().any(|it| it.0.closed_ports.contains(me));
+        let witnesses = usable.filter(|it| !is_disputed || it.0.fault != Some(Fault::Peers));
+        let reaching = witnesses.filter(|it| !it.0.closed_ports.contains(me)).count();
         (reaching < needed || self.is_own_port_silent).then_some(Fault::ClientPort)
     }
 

@@ -180,6 +180,18 @@ fn sick_primary_is_replaced_within_three_node_timeouts() {
 }
 
 #[test]
+fn replica_without_heartbeats_does_not_hide_a_closed_client_port() {
+    for_seeds(4, |_| {
+        let mut it = form(Setup { nodes: 5, ..GROUP });
+        let old = it.primary();
+        it.inject((old + 1) % 5, Fault::Outbound(Port::Bus));
+        it.run(TIMEOUT_MS / 4);
+        it.inject(old, Fault::Inbound(Port::Client));
+        it.run_until("another node commits", RECOVERY_MS, |it| it.primary() != old);
+    });
+}
+
+#[test]
 fn five_members_survive_any_two_failures() {
     for_seeds(4, |_| {
         let mut it = form(Setup { nodes: 5, ..GROUP });
