@@ -1,6 +1,6 @@
 //! BLESS: protects single keys from eviction. From Redis 8.12.
 
-use tsubame_base::protocol::Args;
+use tsubame_base::protocol::{Args, OwnedArgs};
 use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass};
 
 use super::scan::scan_blessed;
@@ -8,6 +8,7 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     ReadsValues, Run,
 };
+use crate::server::command::CommandTable;
 
 const FLAG: Arg = Arg::pure_token("no-evict", "NO-EVICT");
 
@@ -120,6 +121,18 @@ pub(super) fn set_blessed(
         ks.propagate_blessed(key.bytes, is_blessed);
     }
     Ok(changes)
+}
+
+/// Fails unless the client may run `BLESS SET` on a key, for another command with that effect.
+pub(super) fn check_permission(cx: &Cx<'_>, key: &[u8]) -> CommandResult {
+    let Some(account) = cx.client.user.as_ref().filter(|it| !it.is_unrestricted()) else {
+        return Ok(());
+    };
+    let (user, args) =
+        (account.user(), OwnedArgs::from_slices([b"bless", &b"set"[..], key, b"no-evict"]));
+    let command = CommandTable::get().resolve_logged(&args.view()).expect("BLESS SET is declared");
+    let result = cx.server.check_permission(&user, cx.client.db, command, &args.view(), []);
+    result.map_err(|denial| CommandError::NoPerm(denial.message(&user, &command.full_name)))
 }
 
 fn get(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

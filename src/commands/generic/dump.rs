@@ -286,6 +286,9 @@ fn parse_options(args: &Args<'_>) -> Result<RestoreOptions, CommandError> {
 fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let options = parse_options(args)?;
     let key = cx.ks.key(args.at(1));
+    if options.no_evict {
+        super::bless::check_permission(cx, key.bytes)?;
+    }
     if !options.replace && cx.ks.touch(&key).is_some() {
         return Err(CommandError::BusyKey);
     }

@@ -231,3 +231,22 @@ fn key_that_is_propagated_as_new_keeps_its_flag_and_ttl() {
     assert_eq!(blessed(&mut server.client()), keys);
     assert_eq!(call(&mut server.client(), "EXPIRETIME d"), ":9000000000");
 }
+
+#[test]
+fn restore_needs_the_permission_to_bless() {
+    let server = start("1", "allkeys-lru", &[]);
+    let client = &mut server.client();
+    run(client, "SET key value");
+    let Reply::Bulk(payload) = client.call(&["DUMP", "key"]) else { panic!("expected a payload") };
+    run(client, "ACL SETUSER shop on nopass ~* +@all -bless|set (~own* +bless)");
+    run(client, "AUTH shop any");
+    for command in ["RESTORE", "RESTORE-ASKING"] {
+        let mut restore = |key: &str, option: &str| {
+            let [command, key, option] = [command, key, option].map(str::as_bytes);
+            client.call(&[command, key, b"0", &payload, b"REPLACE", option]).to_string()
+        };
+        assert!(restore("key", "NO-EVICT").starts_with("-NOPERM"));
+        assert_eq!([restore("key", "ABSTTL"), restore("own", "NO-EVICT")], ["+OK", "+OK"]);
+    }
+    assert_eq!(blessed(client), ["own"]);
+}
