@@ -52,6 +52,8 @@ pub struct Multi {
 pub struct WatchedKey {
     pub db: u16,
     pub key: Box<[u8]>,
+    /// The time of `WATCH`, in Unix milliseconds.
+    pub since_ms: u64,
 }
 
 /// A client's subscriptions of one kind.

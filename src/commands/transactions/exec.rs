@@ -138,7 +138,7 @@ fn watch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("WATCH inside MULTI is not allowed"));
     }
     let flag = cx.client.watch_flag();
-    let db = cx.ks.db;
+    let (db, now_ms) = (cx.ks.db, cx.ks.now_ms);
     for name in args.from(1).iter() {
         let key = Key::new(name);
         // WATCH does not wait for a busy script. If that script may have written the key, EXEC
@@ -149,16 +149,15 @@ fn watch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             flag.store(true, Ordering::Relaxed);
         }
         if !is_latched {
-            cx.client.watch(WatchedKey { db, key: name.into() });
+            cx.client.watch(WatchedKey { db, key: name.into(), since_ms: now_ms });
             continue;
         }
-        let now_ms = cx.ks.now_ms;
         let data = cx.ks.shard_for_key_mut(&key);
         let expiry = data.db(db).find(&key).and_then(|entry| entry.expires_at_ms());
         let is_expired = expiry.is_some_and(|expires_at_ms| expires_at_ms <= now_ms);
         // The shard detects a duplicate, which avoids scanning the client's watched keys.
         if data.watchers.add(db, name, flag.clone(), is_expired) {
-            cx.client.watch(WatchedKey { db, key: name.into() });
+            cx.client.watch(WatchedKey { db, key: name.into(), since_ms: now_ms });
         }
     }
     cx.client.info.watched.store(cx.client.watched.len() as u32, Ordering::Relaxed);

@@ -270,7 +270,8 @@ fn run_commands<'a>(
     tiering::prepare_commit(exec.executor)
 }
 
-/// Returns `true` if a watched key was modified or has expired since `WATCH`.
+/// Returns `true` if a watched key was modified since `WATCH`, or it or one of its elements has
+/// expired.
 fn is_watched_key_modified(executor: &Executor, client: &Client) -> bool {
     let Some(flag) = client.watch_flag.as_ref().filter(|_| !client.watched.is_empty()) else {
         return false;
@@ -279,9 +280,11 @@ fn is_watched_key_modified(executor: &Executor, client: &Client) -> bool {
         || client.watched.iter().any(|watched| {
             let key = Key::new(&watched.key);
             let data = executor.shard(key.slot);
-            let expiry = data.db(watched.db).find(&key).and_then(|entry| entry.expires_at_ms());
-            expiry.is_some_and(|at| at <= executor.now_ms)
-                && !data.watchers.was_expired(watched.db, &watched.key, flag)
+            let Some(entry) = data.db(watched.db).find(&key) else { return false };
+            match entry.expires_at_ms().is_some_and(|at| at <= executor.now_ms) {
+                true => !data.watchers.was_expired(watched.db, &watched.key, flag),
+                false => entry.may_have_lost_element(watched.since_ms, executor.now_ms),
+            }
         })
 }
 

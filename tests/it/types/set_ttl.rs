@@ -273,3 +273,24 @@ fn member_ttls_agree_with_field_ttls_of_redis() {
         assert_eq!(call(ours, "EXISTS k"), call(theirs, "EXISTS k"), "seed {seed}: {line}");
     }
 }
+
+#[test]
+fn exec_fails_if_a_watched_element_has_expired() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    run(client, "DEBUG SET-ACTIVE-EXPIRE 0; SADD set kept; HSET hash kept 1");
+    for (key, add, read) in [
+        ("set", "SADDEX set PX 50 MEMBERS 1 brief", "SISMEMBER set brief"),
+        ("hash", "HSETEX hash PX 50 FIELDS 1 brief 1", "HEXISTS hash brief"),
+    ] {
+        wait_until("the element outlives WATCH", || {
+            run(client, &format!("UNWATCH; {add}; WATCH {key}"));
+            call(client, read) == ":1"
+        });
+        wait_until("it expires", || call(client, read) == ":0");
+        assert_replies(client, &[("MULTI", "+OK"), ("EXEC", "*-1")]);
+        // An element that had expired before WATCH is not a change.
+        run(client, &format!("WATCH {key}; MULTI"));
+        assert_replies(client, &[("EXEC", "[]")]);
+    }
+}

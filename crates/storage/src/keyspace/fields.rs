@@ -109,6 +109,26 @@ impl FieldExpiryIndex {
     }
 }
 
+impl Entry {
+    /// Returns `false` if no field or member has expired after `since_ms` and by `now_ms`, not
+    /// counting deleted ones. A large or compact value is not examined: if it is due, active expiry
+    /// is about to change it anyway.
+    #[inline]
+    pub fn may_have_lost_element(&self, since_ms: u64, now_ms: u64) -> bool {
+        let is_lost = |expiry: Option<u64>| expiry.is_some_and(|at| since_ms < at && at <= now_ms);
+        self.min_field_expiry_ms().is_some_and(|at| at <= now_ms)
+            && match self.obj() {
+                Some(Obj::Hash(hash)) if hash.len() <= STEP_FIELDS => {
+                    hash.iter_all().any(|(.., expiry)| is_lost(expiry))
+                }
+                Some(Obj::Set(set)) if set.len() <= STEP_FIELDS => {
+                    set.entries().any(|(_, expiry)| is_lost(expiry))
+                }
+                _ => true,
+            }
+    }
+}
+
 impl Db {
     /// Returns the number of hashes and sets with expiring elements.
     pub fn volatile_hashes(&self) -> usize {
