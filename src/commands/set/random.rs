@@ -70,7 +70,9 @@ fn spop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let pop_count = count.unwrap_or(1).min(set.len());
     offload_if_expensive(pop_count * STEPS_PER_UPDATE, cx.can_offload)?;
     if set.is_volatile() {
-        let sample = set.live(cutoff_ms).sample(pop_count, &mut rand::rng());
+        let (live, rng) = (set.live(cutoff_ms), &mut rand::rng());
+        offload_if_expensive(live.draw_cost(rng), cx.can_offload)?;
+        let sample = live.sample(pop_count, rng);
         let popped: Vec<_> = sample.into_iter().map(Value::to_vec).collect();
         match count {
             Some(_) => cx.reply.set(popped.len()),
@@ -150,8 +152,9 @@ fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         return Ok(());
     };
-    offload_if_expensive(sample_steps(count, set.len_max()), cx.can_offload)?;
     let mut rng = rand::rng();
+    let steps = sample_steps(count, set.len_max()).max(set.draw_cost(&mut rng));
+    offload_if_expensive(steps, cx.can_offload)?;
     match count {
         None => match set.random_members(&mut rng).next() {
             Some(member) => cx.reply.bulk(member.bytes(&mut digits)),

@@ -166,6 +166,13 @@ impl<'a> LiveSet<'a> {
         self.set.entries().filter(move |(_, expiry)| is_live(*expiry, self.cutoff_ms))
     }
 
+    /// Estimates the members that a random draw visits: all of them if most have expired.
+    #[inline]
+    pub fn draw_cost(self, rng: &mut impl RngCore) -> usize {
+        let mut probes = (0..RANDOM_ATTEMPTS / 2).filter_map(|_| self.set.random(rng));
+        if self.cutoff_ms == 0 || probes.any(|it| self.shows(it)) { 0 } else { self.len_max() }
+    }
+
     /// Returns uniformly random members with repetition. The iterator is endless or empty.
     #[inline]
     pub fn random_members(self, rng: &mut impl RngCore) -> impl Iterator<Item = Value<'a>> {
