@@ -356,17 +356,9 @@ impl Executor {
         let (relief, max) = (self.evict_some(limit), limit.bytes);
         let lacks_policy = !self.may_evict();
         if relief.is_ok() {
-            // Without an eviction policy, writes may not exceed the limit at all. The debt of locked
-            // keys cannot be paid, so it must not make room for them either.
-            let must_wait = lacks_policy
-                || compaction != MemoryPressure::None
-                    && self.store().lock_table.has_owners()
-                    && self.server.memory_above(max) > max / SLACK_DIVISOR;
-            return match compaction {
-                MemoryPressure::Behind if must_wait => MemoryPressure::Outrun,
-                MemoryPressure::Blocked if must_wait => MemoryPressure::Stalled,
-                _ => compaction,
-            };
+            // Without an eviction policy, writes may not exceed the limit at all.
+            let must_wait = lacks_policy || self.may_owe_for_locked_keys(limit, compaction);
+            return compaction.without_slack_if(must_wait);
         }
         let (server, slack) = (&self.server, if lacks_policy { 0 } else { max / SLACK_DIVISOR });
         let has_slack = relief != Err(Shortfall::Waiting) || {
@@ -376,6 +368,18 @@ impl Executor {
             server.memory_above(max) <= freed + slack
         };
         MemoryPressure::new(relief, has_slack && !compaction.delays_writes())
+    }
+
+    /// Returns `true` if a limit is exceeded by a debt that may be that of locked keys. Compaction
+    /// cannot pay it, so it must not make room for writes.
+    pub(super) fn may_owe_for_locked_keys(
+        &self,
+        MemoryLimit { bytes, db, .. }: MemoryLimit,
+        compaction: MemoryPressure,
+    ) -> bool {
+        compaction != MemoryPressure::None
+            && self.store().lock_table.has_owners()
+            && self.memory_above(db, bytes) > bytes / SLACK_DIVISOR
     }
 
     pub(in crate::dispatch) fn ignores_maxmemory(&self) -> bool {

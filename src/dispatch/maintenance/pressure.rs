@@ -44,6 +44,15 @@ impl MemoryPressure {
         }
     }
 
+    /// Makes commands that need memory wait for unfinished work, if `must_wait`.
+    pub(in crate::dispatch) fn without_slack_if(self, must_wait: bool) -> Self {
+        match self {
+            Self::Behind if must_wait => Self::Outrun,
+            Self::Blocked if must_wait => Self::Stalled,
+            _ => self,
+        }
+    }
+
     /// Returns `true` if the worker has more to free, and must not sleep.
     #[inline]
     pub fn is_behind(self) -> bool {

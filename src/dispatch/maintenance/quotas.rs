@@ -93,7 +93,10 @@ impl Executor {
         let growth =
             self.server.databases.get(db).record_excess(self.excess_after_compaction(limit));
         let has_slack = growth <= quota / SLACK_DIVISOR && !compaction.delays_writes();
-        if relief.is_ok() { compaction } else { MemoryPressure::new(relief, has_slack) }
+        match relief {
+            Ok(()) => compaction.without_slack_if(self.may_owe_for_locked_keys(limit, compaction)),
+            Err(_) => MemoryPressure::new(relief, has_slack),
+        }
     }
 
     /// Returns `true` if only caches are at their quota. The `NOEVICT` imports fail if another

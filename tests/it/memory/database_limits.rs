@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use super::eviction::{MB, counted_memory, key_names, pipeline, set_maxmemory, start};
 use super::fits_again::{Mixture, run_all};
 use crate::support::commands::{self, assert_replies, call, info};
-use crate::support::lock_holder::{Form, Holder};
+use crate::support::lock_holder::{Form, Holder, allow_time_for};
 use crate::support::{Client, Reply, Server, wait_until};
 
 const OVER_QUOTA: &str = "-OOM command not allowed when used memory > 'maxmemory' of database 1.";
@@ -196,6 +196,32 @@ fn script_that_deletes_first_is_refused_as_a_whole() {
         let release = vec!["EVAL", "return redis.call('del', redis.call('keys', 'k*')[1])", "0"];
         assert_eq!(pipeline(client, [vec!["MULTI"], release, vec!["EXEC"]])[2].to_string(), "[:1]");
     }
+}
+
+/// The values await compaction, which cannot reach them either.
+#[test]
+fn quota_holds_while_a_script_locks_the_keys_to_evict() {
+    let server = start("2", "allkeys-lru", &["--busy-reply-threshold", "600000"]);
+    let [client, writer] = &mut [0, 0].map(|db| connect(&server, db));
+    set_limits(client, "0 evict all");
+    write(client, "{a}old", 3000, &[]);
+    let keys = key_names("{a}old", 3000);
+    let mut holder =
+        Holder::start(&server, Form::Eval, &Vec::from_iter(keys.iter().map(|it| &**it)), "", "");
+    let quota = stat(client, 0, "used_memory");
+    set_limits(client, &format!("0 evict all maxmemory {quota}"));
+    thread::scope(|scope| {
+        // These values are too short to be compressed.
+        let writes = scope.spawn(|| {
+            let keys = key_names(&format!("{{b}}{}", "k".repeat(500)), 4000);
+            pipeline(writer, keys.iter().map(|key| vec!["SET", key, "1"]));
+        });
+        wait_until("the quota is exceeded", || stat(client, 0, "used_memory") > quota);
+        allow_time_for(|| writes.is_finished());
+        let used = stat(client, 0, "used_memory");
+        assert_eq!(holder.release(), "$-1");
+        assert!(is_close(used, quota), "{used} bytes at a quota of {quota}");
+    });
 }
 
 /// In each command, `#` is the number of the call, and `~` is text of a varying length.
