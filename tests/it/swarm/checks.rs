@@ -60,6 +60,14 @@ pub(super) fn after_phase(
         read_group(plan, &mut router, group, &mut found);
     }
     check_writes(history, found, lost_after);
+    check_replicas(deployment);
+    for node in deployment.primaries() {
+        check_tables(&deployment.servers[node]);
+    }
+}
+
+/// Waits until each replica has the data of its primary.
+pub(super) fn check_replicas(deployment: &Deployment<'_>) {
     for (replica, primary) in deployment.replicas() {
         let digest =
             |node| call_once(deployment.port(node), "DEBUG DIGEST").map(|reply| text(&reply));
@@ -67,9 +75,6 @@ pub(super) fn after_phase(
             (Some(ours), Some(theirs)) if ours == theirs && !ours.starts_with('-') => Ok(()),
             digests => Err(format!("replica {} differs: {digests:?}", deployment.port(replica))),
         });
-    }
-    for node in deployment.primaries() {
-        check_tables(&deployment.servers[node]);
     }
 }
 

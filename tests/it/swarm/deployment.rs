@@ -402,8 +402,14 @@ pub(super) fn set_quota(port: u16, free_bytes: Option<u64>) {
         return;
     }
     let quota = free_bytes.map_or(0, |free| parse_stat(&line, "used_memory") + free);
+    set_limits(
+        port,
+        &format!("0 evict volatile maxmemory {quota} rate {}", parse_stat(&line, "rate")),
+    );
+}
+
+pub(super) fn set_limits(port: u16, limits: &str) {
     // Tabs keep the value in one argument.
-    let limits = format!("0 evict volatile maxmemory {quota} rate {}", parse_stat(&line, "rate"));
     expect_ok(port, &format!("CONFIG SET database-limits {}", limits.replace(' ', "\t")));
 }
 

@@ -11,6 +11,7 @@
 //! * `TSUBAME_SWARM_FEATURES`: features that every seed enables, separated by commas.
 
 mod checks;
+mod database_limits;
 mod deployment;
 mod eviction;
 mod full_disk;
@@ -90,6 +91,10 @@ fn run_seed(seed: u64) {
     }
     if let Some(checkpoint) = checkpoint {
         checks::restore_backup(&deployment, checkpoint);
+    }
+    if plan.has(Feature::DatabaseLimits) && !plan.is_tiered() {
+        database_limits::check_script_rollback(&plan, &deployment);
+        database_limits::check_cache_gives_way(&plan, &deployment);
     }
     if plan.has(Feature::Eviction) {
         eviction::check_overwrites(&plan, &deployment, rng);

@@ -1,0 +1,70 @@
+//! Checks what happens at the limits of a database.
+
+use super::checks::{check_replicas, items};
+use super::deployment::{
+    Deployment, Router, call_once, command, counted_memory, eventually, expect_ok, info,
+    set_limits, text,
+};
+use super::plan::{Feature, Plan, slot_of};
+use crate::memory::database_limits::parse_stat;
+use crate::support::Reply;
+
+/// Takes a token before it adds data, so that a quota cannot refuse it at the start.
+const GROW_SCRIPT: &str = "redis.call('LPOP', KEYS[1]) redis.call('RPUSH', KEYS[2], ARGV[1])";
+const TOKENS: i64 = 500;
+
+/// Runs a script that deletes first until the quota rolls it back.
+pub(super) fn check_script_rollback(plan: &Plan, deployment: &Deployment<'_>) {
+    let mut router = Router::new(&deployment.addresses());
+    let [tokens, grown] = ["tokens", "grown"].map(|name| plan.key(0, name));
+    router.call(0, [command!["RPUSH", tokens], vec!["t".to_owned(); TOKENS as usize]].concat());
+    let port = router.owner(0);
+    let quota = parse_stat(&info(port, "database_0"), "used_memory") + 100_000;
+    set_limits(port, &format!("0 evict none maxmemory {quota}"));
+    let is_refused = |_: &i64| {
+        let value = String::from_iter((0..50_000).map(|_| rand::random_range('!'..='~')));
+        let replies =
+            router.send(port, 0, &[command!["EVAL", GROW_SCRIPT, 2, tokens, grown, value]]);
+        replies.is_some_and(|replies| text(&replies[0]).starts_with("-OOM"))
+    };
+    let accepted = (0..TOKENS).find(is_refused).expect("the quota refuses the script");
+    set_limits(port, "0 evict volatile");
+    let lens = [tokens, grown].map(|key| router.call(0, command!["LLEN", key]));
+    assert_eq!(lens, [Reply::Int(TOKENS - accepted), Reply::Int(accepted)]);
+    check_replicas(deployment);
+}
+
+/// Moves a slot with `NOEVICT` to a node that is full of evictable keys.
+pub(super) fn check_cache_gives_way(plan: &Plan, deployment: &Deployment<'_>) {
+    if !plan.has(Feature::SlotMigration) {
+        return;
+    }
+    let mut router = Router::new(&deployment.addresses());
+    let tokens = router.call(0, command!["LLEN", plan.key(0, "tokens")]);
+    let source = router.owner(0);
+    let mut primaries = deployment.primaries().into_iter();
+    let node = primaries.find(|node| deployment.port(*node) != source).expect("two primaries");
+    let target = deployment.port(node);
+    expect_ok(target, "CONFIG SET string-compression no");
+    // The node owns one of these slots, and refuses the keys of the other.
+    let pages = ["a", "b"].map(|tag| Vec::from_iter((0..800).map(|n| format!("{{{tag}}}{n}"))));
+    for batch in pages.concat().chunks(100) {
+        let sets = batch.iter().map(|key| command!["SETRANGE", key, 30_000, "x"]);
+        router.send_to(target, &Vec::from_iter(sets));
+    }
+    set_limits(target, "0 evict all");
+    expect_ok(target, &format!("CONFIG SET maxmemory {}", counted_memory(target)));
+    let (slot, id) = (slot_of(0), deployment.cluster_id(node));
+    expect_ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id} NOEVICT"));
+    eventually(|| {
+        let jobs = items(call_once(source, "CLUSTER GETSLOTMIGRATIONS").expect("the server runs"));
+        let job = jobs[0].to_string();
+        assert!(!job.contains("\"failed\""), "{job}");
+        if job.contains("\"success\"") { Ok(()) } else { Err(job) }
+    });
+    expect_ok(target, "CONFIG SET maxmemory 0 string-compression yes");
+    router.send_to(target, &pages.map(|keys| [command!["DEL"], keys].concat()));
+    set_limits(target, "0 evict volatile");
+    assert_eq!(router.call(0, command!["LLEN", plan.key(0, "tokens")]), tokens);
+    check_replicas(deployment);
+}
