@@ -8,6 +8,7 @@ pub mod cli;
 pub mod commands;
 pub mod crash;
 pub mod dispatch;
+pub mod feed;
 pub mod logging;
 pub mod migration;
 pub mod net;

@@ -47,6 +47,7 @@ const NOT_IN_VALKEY: &[(&str, &str)] = &[
     ("dump-digest", "Tsubame"),
     ("dump-pieces", "Tsubame"),
     ("restore-pieces", "Tsubame"),
+    ("xadd-records", "Tsubame"),
     ("bitconvert", "Redis 8.12"),
     ("bitroarop", "Redis 8.12"),
     ("saddex", "Redis 8.12"),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The top-level modules from the lowest layer to the highest. A module may import only the
 /// modules that precede it.
-const LAYERS: [&str; 20] = [
+const LAYERS: [&str; 21] = [
     "logging",
     "crash",
     "process",
@@ -18,6 +18,7 @@ const LAYERS: [&str; 20] = [
     "persistence",
     "replication",
     "migration",
+    "feed",
     "backup",
     "archive",
     "node",

@@ -391,6 +391,7 @@ pub(super) fn apply_client_settings(
     origin: Origin,
 ) {
     (ks.writer_id, ks.is_script) = (client.id, origin == Origin::Script);
+    ks.is_replay = client.flags.intersects(ClientFlags::REPLAY);
     ks.no_touch = client.flags.intersects(ClientFlags::NO_TOUCH);
     ks.expiry_policy = server.expired_key_policy(client, ks.now_ms);
 }

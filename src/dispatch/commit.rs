@@ -57,8 +57,8 @@ impl Executor {
 
     /// Appends the pending changes to the log. The changed shards must still be latched.
     pub(super) fn log_changes(&mut self) {
-        if !self.effects.log.is_empty() {
-            self.log.write_offset = self.server.engine.oplog.append(&mut self.effects.log);
+        if let Some(end) = self.server.append_to_log(&mut self.effects.log, self.worker_id) {
+            self.log.write_offset = end;
             self.log.has_unpublished_writes = true;
             if self.server.engine.durable_offset.holds_replies() {
                 self.effects.log.take_keys(|changed| {

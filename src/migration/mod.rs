@@ -27,7 +27,7 @@ use tsubame_transport::peer::{Credentials, PeerConnection};
 use tsubame_types::Limits;
 
 use self::connection::{BatchReplies, MigrateConnection, TransferError};
-pub use self::primaries::{ask_node, ask_other_primaries, query_other_primaries};
+pub use self::primaries::{ask_and_poll, ask_node, ask_other_primaries, query_other_primaries};
 use crate::dispatch::{MigrateResult, finish_migrate};
 use crate::server::Server;
 use crate::server::command::{CommandError, CommandResult, Completion};
@@ -125,7 +125,7 @@ impl Migration {
     }
 
     /// Spawns a task on the migration thread. Returns `false` if the thread is not running.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> bool {
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> bool {
         let tasks = self.tasks.get_or_init(|| {
             let started =
                 spawn_thread([&self.connections, &self.primary_connections].map(Arc::clone));

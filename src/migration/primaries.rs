@@ -18,7 +18,9 @@ use super::{MigrateTarget, Migration};
 use crate::dispatch::Ticket;
 use crate::replication::{connect, primary_credentials};
 use crate::server::Server;
-use crate::server::command::CommandError;
+use crate::server::command::{CommandError, CommandResult};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 type Answers = Result<Vec<Vec<u8>>, CommandError>;
 
@@ -105,8 +107,26 @@ pub(super) async fn ask_primary(
     ask(server, target, &request).await
 }
 
+/// Sends a command that can be repeated safely to one node. Then sends `poll` on the same connection,
+/// every millisecond, until a reply is the bulk string `done`.
+pub async fn ask_and_poll(
+    server: &Server,
+    (host, port): (String, u16),
+    db: u16,
+    command: &OwnedArgs,
+    (poll, done): (&OwnedArgs, &'static str),
+) -> CommandResult {
+    let mut bytes = Vec::new();
+    write_command(&mut bytes, poll.view().iter());
+    let request =
+        Request { poll: Some((bytes, done)), ..Request::new(server, db, &command.view()) };
+    ask(server, &MigrateTarget { host, port }, &request).await.map(drop)
+}
+
 struct Request {
     bytes: Vec<u8>,
+    /// The encoded command that follows until the reply is this one.
+    poll: Option<(Vec<u8>, &'static str)>,
     /// The number of commands that precede the query.
     preamble_count: usize,
     /// The limit for the reply.
@@ -116,7 +136,7 @@ struct Request {
 impl Request {
     fn new(server: &Server, db: u16, command: &Args<'_>) -> Self {
         let time_limit = Duration::from_millis(server.config.node_timeout_ms());
-        let mut request = Request { bytes: Vec::new(), preamble_count: 1, time_limit };
+        let mut request = Request { bytes: Vec::new(), poll: None, preamble_count: 1, time_limit };
         if let Some(credentials) = primary_credentials(server) {
             credentials.write_auth(&mut request.bytes);
             request.preamble_count += 1;
@@ -171,8 +191,15 @@ async fn ask(
                 Err(_) => return Err(unreachable()),
             },
         };
-        let Request { bytes, preamble_count, time_limit } = request;
-        match connection.query(bytes, *preamble_count, bytes_max, *time_limit).await {
+        let Request { bytes, poll, preamble_count, time_limit } = request;
+        let mut result = connection.query(bytes, *preamble_count, bytes_max, *time_limit).await;
+        while let Some((poll, done)) = poll
+            && result.as_ref().is_ok_and(|reply| reply != done.as_bytes())
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            result = connection.query(poll, 0, bytes_max, *time_limit).await;
+        }
+        match result {
             Ok(reply) => {
                 connection.last_used = Instant::now();
                 cache.put(target, connection);

@@ -26,7 +26,9 @@ use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
 use tsubame_blocklog::RestoredBlocks;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::Usage;
-use tsubame_storage::rdb::{Encoder, Format, SEARCH_AUX_FIELD, SEARCH_GRAPH_AUX_FIELD};
+use tsubame_storage::rdb::{
+    Encoder, FEED_AUX_FIELD, Format, SEARCH_AUX_FIELD, SEARCH_GRAPH_AUX_FIELD,
+};
 use tsubame_storage::tier::Tier;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -217,6 +219,10 @@ fn write_stream(server: &Server, out: &mut impl Write) -> io::Result<()> {
     }
     for statement in server.search.catalog().statements() {
         encoder.aux(&mut bytes, SEARCH_AUX_FIELD, statement);
+    }
+    for message in server.engine.store.outboxes.save(|_| true).messages() {
+        encoder.aux(&mut bytes, FEED_AUX_FIELD, message);
+        out.write_all(&std::mem::take(&mut bytes))?;
     }
     server.search.catalog().save_graphs(|piece| {
         encoder.aux(&mut bytes, SEARCH_GRAPH_AUX_FIELD, piece);

@@ -99,7 +99,9 @@ impl BatchPlan {
         let (mut allows_task, mut has_undeclared_keys) = (true, false);
         for record in batch.records {
             let (args, byte) = (commands.args(record.spans()), record.bytes().end);
-            if !args.is_empty() && !matches!(record.kind, RecordKind::ReplConf { .. }) {
+            if !args.is_empty()
+                && !matches!(record.kind, RecordKind::ReplConf { .. } | RecordKind::Feed)
+            {
                 feed_monitors(executor, client, &args);
             }
             match record.kind {
@@ -113,6 +115,10 @@ impl BatchPlan {
                 RecordKind::DropSlot(slot) if server.engine.store.is_per_slot() => {
                     steps.push_back((commands.len(), Step::DropSlot(slot)));
                     allows_task = false;
+                }
+                RecordKind::Feed => {
+                    last_write_end = byte;
+                    commands.push_feed_record(record);
                 }
                 RecordKind::Command => match ReplayCommand::parse(&server, client.db, &args) {
                     Ok(logged) => {
@@ -223,7 +229,7 @@ impl BatchPlan {
             (Arc::clone(&self.commands), units.to_vec(), self.generation);
         let finish = move |executor: &mut Executor, ReplayProgress { count, failure }: &_| {
             let end = units[units.partition_point(|it| it.command_index <= first + count) - 1];
-            append_to_log(executor, &batch.bytes()[units[0].byte..end.byte]);
+            append_to_log(executor, &batch, units[0].byte..end.byte);
             let server = &executor.server;
             server.replication.set_selected_db(end.db);
             if failure.as_ref().is_some_and(|failure| has_diverged(failure, first + count, end)) {
@@ -332,7 +338,7 @@ impl BatchPlan {
         for skipped in self.skipped.iter().filter(|skipped| range.contains(&skipped.start)) {
             Persistence::of(&executor.server).aof.omit(offset(skipped.start)..offset(skipped.end));
         }
-        append_to_log(executor, &self.commands.bytes()[range]);
+        append_to_log(executor, &self.commands, range);
     }
 }
 
@@ -342,14 +348,19 @@ fn has_diverged(failure: &ReplayError, index: usize, end: Boundary) -> bool {
     *failure != ReplayError::Failed { has_changed_data: false } || index != end.command_index
 }
 
-/// Appends applied units to the log, with the clock reading that their commands have used.
-fn append_to_log(executor: &mut Executor, bytes: &[u8]) {
+/// Appends applied units to the log, with the clock reading that their commands have used. Their
+/// messages for the outboxes take effect at the same time.
+fn append_to_log(executor: &mut Executor, batch: &ReplayBatch, bytes: Range<usize>) {
+    let messages = batch.feed_messages(bytes.clone());
+    if messages.len() > 0 {
+        executor.store().outboxes.replay(messages);
+    }
     let time_ms = executor.server.status.replay_time_ms.lock().take();
     if let Some(time_ms) = time_ms {
         let start = executor.server.engine.oplog.end();
         Persistence::of(&executor.server).aof.record_replay_time(start, time_ms);
     }
-    executor.append_replicated_log(bytes);
+    executor.append_replicated_log(&batch.bytes()[bytes]);
 }
 
 /// Counts and logs a command that failed lookup, and returns its name.

@@ -10,6 +10,7 @@ mod databases;
 mod debug_switches;
 mod defrag;
 mod describe_client;
+mod feeds;
 mod fieldsets;
 mod held_messages;
 mod hot_keys;

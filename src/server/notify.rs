@@ -75,13 +75,27 @@ impl Server {
         }
     }
 
+    fn broadcasts_events(&self) -> bool {
+        self.is_cluster && self.config.cluster_broadcast_keyspace_events.get()
+    }
+
+    fn publish_notification(&self, channel: &[u8], payload: &[u8]) {
+        if !self.broadcasts_events() {
+            self.publish(false, channel, payload);
+        } else if !self.replication.is_replica() {
+            self.publish_cluster_wide(false, channel, payload);
+        }
+    }
+
     fn notify_keyspace_event(&self, name: &str, db: u16, key: &[u8]) {
         let classes = self.config.notify_keyspace_events.get();
         let mut db_text = itoa::Buffer::new();
         let mut publish = |class: NotifyClass, prefix: &[u8], suffix: &[u8], payload: &[u8]| {
-            if classes & class.0 != 0 && !self.messaging.pubsub.is_empty() {
+            if classes & class.0 != 0
+                && (!self.messaging.pubsub.is_empty() || self.broadcasts_events())
+            {
                 let channel = [prefix, db_text.format(db).as_bytes(), b"__:", suffix].concat();
-                self.publish(false, &channel, payload);
+                self.publish_notification(&channel, payload);
             }
         };
         publish(NotifyClass::KEYSPACE, b"__keyspace@", key, name.as_bytes());
@@ -94,7 +108,7 @@ impl Server {
         let publish = |class: NotifyClass, prefix: &str, channel: &[&[u8]], payload: &[&[u8]]| {
             if classes & class.0 != 0 {
                 let channel = [format!("__{prefix}@{db}__:").into_bytes(), channel.concat()];
-                self.publish(false, &channel.concat(), &payload.concat());
+                self.publish_notification(&channel.concat(), &payload.concat());
             }
         };
         let counted = |name: &[u8]| [format!("{}:", name.len()).as_bytes(), name].concat();

@@ -158,6 +158,8 @@ pub enum Message {
     ShardChannelRemoved { conn: ConnId, channel: Arc<[u8]> },
     /// The server has become a replica. Unblock the clients whose commands it can no longer serve.
     Demoted,
+    /// Change feeds have records to deliver. Start the task for them.
+    DeliverChanges,
     /// The listeners have changed. Register the current ones.
     Rebind,
     /// The server is shutting down. Close all connections and stop.

@@ -60,10 +60,9 @@ impl DatabaseLimits {
 
     /// Returns why a server with the configuration `server` cannot enforce these limits.
     pub fn problem_for(&self, server: &Config) -> Option<String> {
-        let (limits, count) = (self.all(), server.database_count());
-        if let Some((db, _)) = limits.range(count..).next() {
-            let name = if server.cluster_enabled.get() { "cluster-databases" } else { "databases" };
-            return Some(format!("database {db} does not exist, because '{name}' is {count}"));
+        let limits = self.all();
+        if let Some(problem) = limits.keys().find_map(|db| server.missing_database(*db)) {
+            return Some(problem);
         }
         let (db, _) = limits.iter().find(|(_, limit)| limit.quota > 0)?;
         (!server.tiered_storage_path.is_empty()).then(|| {
@@ -91,6 +90,13 @@ impl Config {
         let count =
             if self.cluster_enabled.get() { &self.cluster_databases } else { &self.databases };
         u16::try_from(count.get()).unwrap_or(u16::MAX)
+    }
+
+    /// Returns an error text if a database does not exist.
+    pub(super) fn missing_database(&self, db: u16) -> Option<String> {
+        let name = if self.cluster_enabled.get() { "cluster-databases" } else { "databases" };
+        let count = self.database_count();
+        (db >= count).then(|| format!("database {db} does not exist, because '{name}' is {count}"))
     }
 
     /// Checks a client's new value for `database-limits`. The value replaces all limits, so it must
@@ -172,10 +178,7 @@ impl Cell for DatabaseLimits {
     }
 
     fn rewrite(&self, (): &()) -> Rewrite {
-        match self.lines() {
-            lines if lines.is_empty() => Rewrite::Absent,
-            lines => Rewrite::Lines(lines.into_iter().map(|it| (it.into_bytes(), true)).collect()),
-        }
+        Rewrite::forced_lines(self.lines())
     }
 
     fn syntax((): &()) -> Syntax {

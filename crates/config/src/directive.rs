@@ -35,6 +35,14 @@ impl Rewrite {
     pub(super) fn line(value: impl Into<Vec<u8>>, force: bool) -> Self {
         Self::Lines(vec![(value.into(), force)])
     }
+
+    /// For a directive that has a line for each item, and no default.
+    pub(super) fn forced_lines(lines: Vec<String>) -> Self {
+        match lines.is_empty() {
+            true => Self::Absent,
+            false => Self::Lines(lines.into_iter().map(|it| (it.into_bytes(), true)).collect()),
+        }
+    }
 }
 
 /// A value type. Only declarations and the `CONFIG` implementation use this trait; the server reads

@@ -10,6 +10,7 @@
 
 mod args;
 mod cell;
+mod change_feeds;
 mod check;
 mod compaction;
 mod database_limits;
@@ -27,6 +28,7 @@ mod words;
 
 pub use args::{ConfigSource, Invocation};
 pub use cell::{Bool, Enum, Flags, Int, Millis, Quantity, Seconds, Size, Text, Time};
+pub use change_feeds::{ChangeFeed, ChangeFeeds, StreamLimits};
 pub use check::{BackupUrl, JoinAddress};
 pub use compaction::DefaultRule;
 pub use database_limits::{DatabaseLimit, DatabaseLimits};

@@ -273,6 +273,9 @@ impl Loader<'_> {
         if let Some(problem) = self.config.database_limits.problem_for(self.config) {
             return fatal(format!("Invalid database-limits: {problem}"));
         }
+        if let Some(problem) = self.config.change_feed.problem_for(self.config) {
+            return fatal(format!("Invalid change-feed: {problem}"));
+        }
         self.config.normalize();
         Ok(())
     }

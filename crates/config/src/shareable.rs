@@ -11,7 +11,8 @@ use super::table::DIRECTIVES;
 /// `cluster-allow-replica-migration` on single nodes.
 const PATTERNS: &str = "acl-* acllog-* active* aof-timestamp-enabled \
     aof-use-rdb-preamble appendfsync array-* auto-aof-* bf-* busy-reply-threshold cf-* \
-    client-*-limit cluster-allow-*-when-down cluster-migration-barrier cluster-node-timeout \
+    change-feed client-*-limit cluster-allow-*-when-down cluster-broadcast-keyspace-events \
+    cluster-migration-barrier cluster-node-timeout \
     cluster-preferred-endpoint-type cluster-replica-validity-factor \
     cluster-require-full-coverage commandlog-* database-limits hash-max-* \
     hide-user-data-from-log hll-* hz \

@@ -7,6 +7,7 @@
 //! directive is its text in the man page, and its first sentence appears in shell completions.
 
 use super::cell::{Bool, Enum, Flags, Int, Millis, Seconds, Size, Text};
+use super::change_feeds::ChangeFeeds;
 use super::check;
 use super::database_limits::DatabaseLimits;
 use super::directive::{
@@ -199,6 +200,11 @@ directives! {
     // From Redis 8.
     /// Default number of evictions after which an insertion grows a cuckoo filter.
     cf_max_iterations: Int<u16> = int("cf-max-iterations", 20, 1, 65535),
+    /// Appends the changes of keys, with their values, to a stream, for example
+    /// `carts:gone db=0 match=cart:* events=expired,evicted`. The first word is the key of the
+    /// stream, which `maxlen=` and `maxbytes=` trim. Repeat the directive for each feed, or separate
+    /// them with semicolons.
+    change_feed: ChangeFeeds = special("change-feed").multi(),
     /// Output buffer limits per client class. A client is disconnected when it exceeds the first
     /// size, or stays above the second size for the given number of seconds.
     client_output_buffer_limit: OutputBufferLimits = special("client-output-buffer-limit").multi(),
@@ -234,6 +240,9 @@ directives! {
     cluster_announce_tls_port: Int = int("cluster-announce-tls-port", 0, 0, 65535),
     /// Seconds for which a node removed with `CLUSTER FORGET` cannot be added again.
     cluster_blacklist_ttl: Int = int("cluster-blacklist-ttl", 60, i64::MIN, i64::MAX),
+    /// Sends keyspace notifications to the subscribers of all nodes of a cluster. Replicas then emit
+    /// none of their own.
+    cluster_broadcast_keyspace_events: Bool = yes_no("cluster-broadcast-keyspace-events", false),
     // The next three directives are specific to Tsubame.
     /// Rejects cluster bus peers that do not have `cluster-bus-secret`, if it is set. Use `no` only
     /// while adding the secret to a running cluster.

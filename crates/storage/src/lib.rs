@@ -4,6 +4,7 @@
 //! layers.
 
 pub mod aof;
+pub mod feed;
 pub mod keyspace;
 pub mod oplog;
 pub mod rdb;

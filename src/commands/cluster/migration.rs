@@ -416,6 +416,11 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 (index, forbids_eviction) = (index + 1, true);
                 continue;
             }
+            if let Some(feed) = args.get(index + 1).filter(|_| args.is(index, "feed")) {
+                check_has_feed(cx.server, feed)?;
+                index += 2;
+                continue;
+            }
             if args.is(index, "requested") {
                 (index, is_requested) = (index + 1, true);
                 continue;
@@ -453,4 +458,15 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     cx.client.slot_import = Some(Arc::new(job));
     cx.client.set_flag(ClientFlags::REPLICA, true);
     Ok(())
+}
+
+/// Fails unless this node has a change feed of the source. The imported keys would drop out of it.
+fn check_has_feed(server: &Server, selection: &[u8]) -> CommandResult {
+    match server.config.change_feed.all().iter().any(|it| it.selection().as_bytes() == selection) {
+        true => Ok(()),
+        false => Err(CommandError::text(format!(
+            "Target node lacks the setting change-feed \"{}\"",
+            String::from_utf8_lossy(selection)
+        ))),
+    }
 }

@@ -246,6 +246,9 @@ fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         }
         _ => {}
     }
+    if matches!(action, SetSlot::Migrating(_) | SetSlot::Importing(_)) {
+        server.check_no_cluster_feed("Moving a slot key by key")?;
+    }
     // With an atomic migration in progress, it would be unclear which mechanism moved a slot.
     let migrations = &server.slot_migrations;
     match () {

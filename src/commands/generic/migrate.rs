@@ -160,6 +160,7 @@ fn migrate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     };
     if pending_reply.is_none() && !options.is_copy {
         cx.server.check_not_strong("MIGRATE without COPY")?;
+        cx.server.check_no_cluster_feed("MIGRATE without COPY")?;
     }
     let mut batch = None;
     if pending_reply.is_none() {

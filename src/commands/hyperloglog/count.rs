@@ -47,7 +47,7 @@ fn count_one(cx: &mut Cx<'_>, name: &[u8]) -> Result<u64, CommandError> {
         Ok(count)
     };
     let count = cx.without_touch(|cx| modify_hll(cx, &key, count))?.expect("the key was just read");
-    cx.ks.changed(&key, NotifyClass::NONE, "", 1);
+    cx.ks.changed(&key, NotifyClass::NONE, "pfcount", 1);
     Ok(count)
 }
 

@@ -79,7 +79,7 @@ fn to_dense(cx: &mut Cx<'_>, args: &Args<'_>) -> Result<bool, CommandError> {
     let key = cx.ks.key(args.at(2));
     let is_changed = cx.without_touch(|cx| modify_hll(cx, &key, hll::make_dense))?.unwrap_or(false);
     if is_changed {
-        cx.ks.changed(&key, NotifyClass::NONE, "", 1);
+        cx.ks.changed(&key, NotifyClass::NONE, "pfdebug", 1);
     }
     Ok(is_changed)
 }

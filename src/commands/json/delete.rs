@@ -42,8 +42,7 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult {
     if path.is_root() {
         // The entry then holds the last reference, so the document can be freed lazily.
         drop(document);
-        cx.ks.remove_silently(&key);
-        cx.ks.changed(&key, TYPE.event_class, DEL.name, 1);
+        cx.ks.delete_with_event(&key, TYPE.event_class, DEL.name);
         cx.reply.int(1);
         return Ok(());
     }

@@ -13,7 +13,8 @@ use tsubame_storage::keyspace::value::{
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 pub static TYPE: TypeDescriptor =
-    TypeDescriptor::extension("ReJSON-RL", ENCODING_VERSION, NotifyClass::MODULE, Json::load);
+    TypeDescriptor::extension("ReJSON-RL", ENCODING_VERSION, NotifyClass::MODULE, Json::load)
+        .with_text();
 
 /// The version in which a value is one string of JSON.
 const ENCODING_VERSION: u16 = 3;
@@ -156,6 +157,10 @@ impl Extension for Json {
 
     fn unshare(&mut self) {
         self.document = self.document.deep_copy();
+    }
+
+    fn to_text(&self, bytes_max: usize) -> Option<Vec<u8>> {
+        (self.document.text_len() <= bytes_max).then(|| self.document.root().to_text().to_vec())
     }
 
     fn save(&self, write: &mut dyn FnMut(ModuleItem<'_>)) {

@@ -289,7 +289,7 @@ fn add_items(
         cx.reply.bool(is_new);
     });
     if is_changed {
-        changed(&mut cx.ks, &key);
+        changed(cx, &key);
     }
     // A replica has no memory limit, so it must not receive the item that failed.
     if is_changed && (is_created || result.is_err()) {
@@ -322,7 +322,7 @@ fn add_items(
 /// Stores a new filter, and propagates all of its parameters because the defaults of a replica may
 /// differ.
 fn store(cx: &mut Cx<'_>, key: &Key<'_>, params: Params, filter: Bloom) {
-    create(&mut cx.ks, key, filter);
+    create(cx, key, filter);
     cx.ks.propagate_as(|command| {
         let error_rate = format_double(params.error_rate);
         let command = command.arg("BF.RESERVE").arg(key.bytes).arg(error_rate.as_bytes());
@@ -431,7 +431,7 @@ fn loadchunk(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             ChunkError::ExceedsSubFilter => "ERR invalid chunk - Too big for current filter",
         })
     })?;
-    changed(&mut cx.ks, &key);
+    changed(cx, &key);
     cx.reply.ok();
     Ok(())
 }

@@ -98,7 +98,7 @@ fn init(cx: &mut Cx<'_>, args: &Args<'_>, parse: ParseFn) -> CommandResult {
     }
     let dimensions = parse(args)?;
     check_allocation(cx, CountMin::bytes_for(dimensions))?;
-    create(&mut cx.ks, &key, CountMin::new(dimensions).ok_or(TOO_LARGE)?);
+    create(cx, &key, CountMin::new(dimensions).ok_or(TOO_LARGE)?);
     cx.reply.ok();
     Ok(())
 }
@@ -139,7 +139,7 @@ fn incrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             count => cx.reply.int(count.into()),
         }
     }
-    changed(&mut cx.ks, &key);
+    changed(cx, &key);
     Ok(())
 }
 
@@ -175,7 +175,7 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let sources: Vec<_> = sources.into_values().collect();
     let sum = CountMin::weighted_sum(&sources).ok_or_else(|| raw(OVERFLOW))?;
     **write::<CountMin>(&mut cx.ks, &key, NO_KEY)? = sum;
-    changed(&mut cx.ks, &key);
+    changed(cx, &key);
     cx.reply.ok();
     Ok(())
 }

@@ -248,7 +248,7 @@ fn option<T: TryFrom<i64>>(
 /// differ.
 fn store(cx: &mut Cx<'_>, key: &Key<'_>, params: Params) -> CommandResult {
     check_allocation(cx, params.bytes())?;
-    create(&mut cx.ks, key, Cuckoo::new(params).ok_or(TOO_LARGE)?);
+    create(cx, key, Cuckoo::new(params).ok_or(TOO_LARGE)?);
     cx.ks.propagate_as(|command| {
         let capacity = params.buckets * u64::from(params.bucket_size);
         let command = command.arg("CF.RESERVE").arg(key.bytes).number(capacity);
@@ -351,7 +351,7 @@ fn add_items(
     };
     let outcomes: Vec<_> = items.iter().map(add).collect();
     if outcomes.contains(&Outcome::Added) {
-        changed(&mut cx.ks, &key);
+        changed(cx, &key);
         // A replica has no limits, so it must not receive the items that failed.
         if is_created || outcomes.contains(&Outcome::Full) {
             let added = items.iter().zip(&outcomes).filter(|(_, it)| **it == Outcome::Added);
@@ -390,7 +390,7 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     offload_if_expensive(probe_steps(lookups, filter.probes()), cx.can_offload)?;
     let is_deleted = filter.delete(args.at(2));
     if is_deleted {
-        changed(&mut cx.ks, &key);
+        changed(cx, &key);
     }
     cx.reply.bool(is_deleted);
     Ok(())
@@ -402,7 +402,7 @@ fn compact(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let filter = filter.ok_or_else(|| raw("Cuckoo filter was not found"))?;
     offload_if_expensive(probe_steps(filter.bytes() as usize, filter.probes()), cx.can_offload)?;
     filter.compact();
-    changed(&mut cx.ks, &key);
+    changed(cx, &key);
     cx.reply.ok();
     Ok(())
 }
@@ -453,7 +453,7 @@ fn loadchunk(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     offload_if_expensive(chunk.len() / BYTES_PER_STEP, cx.can_offload)?;
     let filter = write::<Cuckoo>(&mut cx.ks, &key, NOT_FOUND)?;
     filter.load_chunk(iterator as u64, chunk).map_err(|_| raw("Couldn't load chunk!"))?;
-    changed(&mut cx.ks, &key);
+    changed(cx, &key);
     cx.reply.ok();
     Ok(())
 }

@@ -78,7 +78,7 @@ pub(super) fn load_header<T: Filter>(
     invalid: &str,
 ) -> CommandResult {
     check_allocation(cx, Some(T::bytes_for_header(header).ok_or_else(|| raw(invalid))?))?;
-    create(&mut cx.ks, key, T::from_header(header).ok_or(TOO_LARGE)?);
+    create(cx, key, T::from_header(header).ok_or(TOO_LARGE)?);
     cx.reply.ok();
     Ok(())
 }

@@ -14,10 +14,10 @@ mod work;
 
 use tsubame_base::protocol::{Args, Reply, parse_i64};
 use tsubame_probabilistic::{Sketch, Stored};
-use tsubame_storage::keyspace::{Key, Keyspace, Typed};
+use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass, Typed};
 
 use super::value_types::Module;
-use super::{Arg, Arity, CommandError, CommandSpec, Flags, Group, KeyFlags, KeySpec};
+use super::{Arg, Arity, CommandError, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec};
 
 pub static MODULE: Module =
     Module { name: "bf", version: 20802, libraries: &["redisbloom", "rebloom"] };
@@ -95,15 +95,14 @@ fn peek<'a, T: Sketch>(
 }
 
 /// Stores a new value and reports the change.
-fn create<T: Sketch>(ks: &mut Keyspace<'_>, key: &Key<'_>, sketch: T) {
-    ks.set_obj(key, Stored::new(sketch).into_obj());
-    changed(ks, key);
+fn create<T: Sketch>(cx: &mut Cx<'_>, key: &Key<'_>, sketch: T) {
+    cx.ks.set_obj(key, Stored::new(sketch).into_obj());
+    changed(cx, key);
 }
 
 /// Reports a change. As in Redis, these types have no keyspace events of their own.
-fn changed(ks: &mut Keyspace<'_>, key: &Key<'_>) {
-    ks.metadata_changed(key, 1);
-    ks.signal_modified(key);
+fn changed(cx: &mut Cx<'_>, key: &Key<'_>) {
+    cx.ks.changed(key, NotifyClass::NONE, cx.spec.name, 1);
 }
 
 /// Writes an unsigned integer, saturating at the maximum of RESP.

@@ -188,7 +188,7 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Some(text) if args.is(2, "COMPRESSION") => parse_compression(text)?,
         Some(_) => return Err(error("wrong keyword")),
     };
-    super::create(&mut cx.ks, &key, TDigest::new(compression));
+    super::create(cx, &key, TDigest::new(compression));
     cx.reply.ok();
     Ok(())
 }
@@ -205,7 +205,7 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let digest = write::<TDigest>(&mut cx.ks, &key, NO_KEY)?;
     **digest = TDigest::new(digest.compression());
-    changed(&mut cx.ks, &key);
+    changed(cx, &key);
     cx.reply.ok();
     Ok(())
 }
@@ -220,7 +220,7 @@ fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let values: Vec<_> = args.iter().skip(2).map(parse).collect::<Result<_, _>>()?;
     digest.add(&values).map_err(overflow)?;
-    changed(&mut cx.ks, &key);
+    changed(cx, &key);
     cx.reply.ok();
     Ok(())
 }
@@ -261,9 +261,9 @@ fn merge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     merged.add_digests(&sources).map_err(overflow)?;
     if peek::<TDigest>(&mut cx.ks, &key)?.is_some() {
         **write::<TDigest>(&mut cx.ks, &key, NO_KEY)? = merged;
-        changed(&mut cx.ks, &key);
+        changed(cx, &key);
     } else {
-        super::create(&mut cx.ks, &key, merged);
+        super::create(cx, &key, merged);
     }
     cx.reply.ok();
     Ok(())

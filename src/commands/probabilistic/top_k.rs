@@ -123,7 +123,7 @@ fn reserve(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             .ok_or_else(|| raw("TopK: invalid decay value. must be '<= 1' & '> 0'"))?;
     }
     check_allocation(cx, params.bytes())?;
-    create(&mut cx.ks, &key, TopK::new(params).ok_or(TOO_LARGE)?);
+    create(cx, &key, TopK::new(params).ok_or(TOO_LARGE)?);
     cx.reply.ok();
     Ok(())
 }
@@ -168,7 +168,7 @@ fn add_items<'a>(
             None => cx.reply.null(),
         }
     }
-    changed(&mut cx.ks, &key);
+    changed(cx, &key);
     Ok(())
 }
 

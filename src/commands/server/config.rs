@@ -121,7 +121,7 @@ fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     pubsub::flush_pending_events(cx);
     let config = &cx.server.config;
-    check_database_limits(config, &pairs)?;
+    check_databases(config, &pairs)?;
     let protected: ProtectedAction = config.enable_protected_configs.get();
     let loading = cx.server.status.is_rejecting(RejectReason::Loading);
     let context = SetContext { protected_allowed: protected.allows(cx.client.is_local()), loading };
@@ -153,7 +153,7 @@ fn config_set_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
             "One CONFIG SET cannot change both shared and other settings",
         ));
     }
-    check_database_limits(&cx.server.config, &pairs)?;
+    check_databases(&cx.server.config, &pairs)?;
     // Start from the old values, because `client-output-buffer-limit` can be set in part.
     let (config, _) = settings::decode(cx.entries);
     let result = config.set(&pairs, SetContext::default());
@@ -163,12 +163,16 @@ fn config_set_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn check_database_limits(config: &Config, pairs: &[(&[u8], &[u8])]) -> CommandResult {
-    const NAME: &str = "database-limits";
-    let mut values = pairs.iter().filter(|(name, _)| name.eq_ignore_ascii_case(NAME.as_bytes()));
-    let result = values.try_for_each(|(_, value)| config.check_database_limits(value));
-    result.map_err(|reason| {
-        CommandError::text(SetError::Failed { name: NAME.into(), reason }.to_string())
+/// Checks the values that depend on the databases of this server.
+fn check_databases(config: &Config, pairs: &[(&[u8], &[u8])]) -> CommandResult {
+    pairs.iter().try_for_each(|(name, value)| {
+        let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+        let result = match &*name {
+            "change-feed" => config.check_change_feeds(value),
+            "database-limits" => config.check_database_limits(value),
+            _ => Ok(()),
+        };
+        result.map_err(|reason| CommandError::text(SetError::Failed { name, reason }.to_string()))
     })
 }
 
@@ -198,6 +202,7 @@ fn config_resetstat(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.server.memory.over_limit_timer.reset();
     cx.server.memory.defrag.timer.reset();
     cx.server.databases.reset_stats();
+    cx.server.engine.store.outboxes.reset_stats();
     cx.server.replication.stats.reset();
     cx.server.memory.lazy_free.reset_stats();
     cx.server.scripting.cache.reset_stats();

@@ -1,8 +1,12 @@
 //! Commands on whole databases: DBSIZE, FLUSHDB, FLUSHALL and SWAPDB.
 
+use std::ops::RangeInclusive;
+
 use smallvec::smallvec;
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::SEARCH_DB;
+use tsubame_cluster::nodes_conf::push_slots;
+use tsubame_config::ChangeFeed;
+use tsubame_storage::keyspace::{SEARCH_DB, key_slot};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
@@ -115,6 +119,7 @@ fn flushdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         propagate_index_flush(cx.server, &mut cx.ks);
     }
     cx.ks.flush(cx.client.db, is_async);
+    mark_flush(cx, cx.client.db..=cx.client.db);
     cx.reply.ok();
     Ok(())
 }
@@ -124,9 +129,28 @@ fn flushall(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     cx.server.slot_migrations.record_flush();
     propagate_index_flush(cx.server, &mut cx.ks);
     cx.ks.flush_all(is_async);
+    mark_flush(cx, 0..=u16::MAX);
     save_after_flush(cx.server);
     cx.reply.ok();
     Ok(())
+}
+
+/// Reports a flush to the change feeds of these databases.
+fn mark_flush(cx: &mut Cx<'_>, dbs: RangeInclusive<u16>) {
+    if !cx.server.config.change_feed.is_set() {
+        return;
+    }
+    let is_flushed = |feed: &ChangeFeed| dbs.contains(&feed.db);
+    let Some(slots) = cx.server.sharding().map(|cluster| cluster.map().owned_slots()) else {
+        return cx.ks.capture_marker(is_flushed, "flush", None);
+    };
+    let mut ranges = String::new();
+    push_slots(&mut ranges, &slots);
+    cx.ks.capture_marker(is_flushed, "flush", Some(("slots", ranges.trim_start())));
+    // Such a stream may have had unread entries for the keys of other nodes.
+    let has_lost_stream =
+        |feed: &ChangeFeed| is_flushed(feed) && slots.contains(key_slot(feed.stream.as_bytes()));
+    cx.ks.capture_marker(has_lost_stream, "gap", Some(("reason", "flush")));
 }
 
 fn swapdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
@@ -149,6 +173,8 @@ fn swapdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let (first, second) = (checked_db(first)?, checked_db(second)?);
     cx.ks.swap_dbs(first, second);
+    let is_swapped = |feed: &ChangeFeed| first != second && [first, second].contains(&feed.db);
+    cx.ks.capture_marker(is_swapped, "gap", Some(("reason", "swapdb")));
     if cx.server.config.database_limits.is_set() {
         [first, second].into_iter().for_each(|db| cx.server.databases.get(db).reset_excess());
     }

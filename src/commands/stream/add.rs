@@ -2,15 +2,15 @@
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{FromConfig, NotifyClass};
 use tsubame_types::listpack;
-use tsubame_types::stream::{Entries, Field, Stream, StreamId};
+use tsubame_types::stream::{Entries, Field, Stream, StreamId, StreamNodeLimits};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::ids::{NewId, parse_id};
 use super::producer::{adopt_limits, default_limits, propagate_limits};
 use super::trim::{AddTrimOptions, REFERENCES, TRIM_ARGS};
-use super::{node_limits, write_id};
+use super::write_id;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -98,7 +98,7 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             .map_or_else(|| auto_idempotent_id(&fields).to_vec(), |name| args.at(name).to_vec());
         (args.at(producer), name)
     });
-    let (limits, now_ms) = (node_limits(cx), cx.ks.now_ms);
+    let (limits, now_ms) = (StreamNodeLimits::from_config(&cx.server.config), cx.ks.now_ms);
     // Only Redis logs XADD with an idempotent ID, and it logs no limits.
     let configured = idempotency_key.as_ref().and_then(|_| default_limits(cx));
     let is_replay = cx.is_replay();

@@ -14,14 +14,15 @@ mod propagate;
 mod range;
 mod read;
 mod reclaim;
+mod records;
 mod trim;
 
 use tsubame_base::protocol::{Reply, escape_arg};
 use tsubame_storage::keyspace::{Key, Keyspace, WrongType};
 use tsubame_types::listpack::Value;
-use tsubame_types::stream::{Entry, Stream, StreamId, StreamNodeLimits};
+use tsubame_types::stream::{Entry, Stream, StreamId};
 
-use super::{CommandError, CommandSpec, Cx};
+use super::{CommandError, CommandSpec};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     acknowledge::COMMANDS,
@@ -35,16 +36,9 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     producer::COMMANDS,
     range::COMMANDS,
     read::COMMANDS,
+    records::COMMANDS,
     trim::COMMANDS,
 ];
-
-fn node_limits(cx: &Cx<'_>) -> StreamNodeLimits {
-    let size = |value: i64| usize::try_from(value).unwrap_or(0);
-    StreamNodeLimits {
-        bytes: size(cx.server.config.stream_node_max_bytes.get()),
-        entries: size(cx.server.config.stream_node_max_entries.get()),
-    }
-}
 
 /// Returns a stream for modification, but counts the lookup as a read for the hit and miss
 /// statistics and for `keymiss` events.

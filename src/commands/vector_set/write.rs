@@ -110,9 +110,8 @@ fn vrem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     offload_if_expensive(set.remove_steps(), cx.can_offload)?;
     let is_removed = set.remove(args.at(2));
     if set.is_empty() {
-        cx.ks.remove_silently(&key);
-    }
-    if is_removed {
+        cx.ks.delete_with_event(&key, TYPE.event_class, cx.spec.name);
+    } else if is_removed {
         report_change(cx, &key);
     }
     cx.reply.bool(is_removed);

@@ -16,6 +16,8 @@ pub enum BackgroundWriter {
     SharedFunctions,
     /// Applies the search definitions of a cluster.
     SearchCatalog,
+    /// Moves the records of change feeds to their streams.
+    FeedDelivery,
     /// Counts the idle time of `TEMPORARY` indexes, which passes only while clients could use them.
     IndexTimer,
 }
@@ -43,7 +45,7 @@ impl BackgroundWriter {
     #[inline]
     fn exceptions(self) -> Restrictions {
         use Restrictions as R;
-        let harmless = R::SNAPSHOT | R::INDEXING | R::GENERAL_PATH;
+        let harmless = R::SNAPSHOT | R::INDEXING | R::OUTBOX | R::GENERAL_PATH;
         // These refuse new data from clients. As in Redis, they do not stop the server's own writes.
         let for_clients = harmless | R::MEMORY | R::PERSISTENCE | R::BUSY_SCRIPT;
         // A recovery compares the offset of the loaded data, without later deletions.
@@ -53,7 +55,7 @@ impl BackgroundWriter {
             // `replica-ignore-maxmemory` decides for a replica, and import mode acts as `noeviction`.
             Self::Eviction => for_deletions | R::REPLICA | R::PRIMARY_DOWN | R::IMPORT_MODE,
             Self::SharedFunctions => for_clients | R::FEW_REPLICAS | R::IMPORT_MODE,
-            Self::SearchCatalog => for_clients | R::IMPORT_MODE,
+            Self::SearchCatalog | Self::FeedDelivery => for_clients | R::IMPORT_MODE,
             Self::IndexTimer => harmless | R::IMPORT_MODE,
         }
     }
@@ -76,16 +78,18 @@ mod tests {
 
     #[test]
     fn each_condition_stops_these_writers() {
-        let all = [Expiry, Eviction, SharedFunctions, SearchCatalog, IndexTimer];
+        let all = [Expiry, Eviction, SharedFunctions, SearchCatalog, FeedDelivery, IndexTimer];
         for (name, condition) in Restrictions::all().iter_names() {
             let expected: &[_] = match name {
                 "PAUSE" | "LOADING" | "NO_LEASE" | "FEW_COPIES" => &all,
-                "REPLICA" | "PRIMARY_DOWN" => &[Expiry, SharedFunctions, SearchCatalog, IndexTimer],
-                "RECOVERY" => &[SharedFunctions, SearchCatalog, IndexTimer],
-                "FEW_REPLICAS" => &[SearchCatalog, IndexTimer],
+                "REPLICA" | "PRIMARY_DOWN" => {
+                    &[Expiry, SharedFunctions, SearchCatalog, FeedDelivery, IndexTimer]
+                }
+                "RECOVERY" => &[SharedFunctions, SearchCatalog, FeedDelivery, IndexTimer],
+                "FEW_REPLICAS" => &[SearchCatalog, FeedDelivery, IndexTimer],
                 "MEMORY" | "PERSISTENCE" | "BUSY_SCRIPT" => &[IndexTimer],
                 "IMPORT_MODE" => &[Expiry],
-                "SNAPSHOT" | "INDEXING" | "GENERAL_PATH" => &[],
+                "SNAPSHOT" | "INDEXING" | "OUTBOX" | "GENERAL_PATH" => &[],
                 _ => panic!("{name} has no row"),
             };
             let stopped = all.into_iter().filter(|it| !it.exceptions().contains(condition));

@@ -44,6 +44,8 @@ bitflags! {
         const GENERAL_PATH = 1 << 8;
         /// The queue of a search index is full, or a query needs to see documents before they change.
         const INDEXING = 1 << 9;
+        /// The outbox of a change feed is filling faster than it is delivered.
+        const OUTBOX = 1 << 15;
 
         // Only background writers ask for the following. Commands have their own checks.
         const LOADING = 1 << 10;
@@ -73,6 +75,7 @@ impl Restrictions {
         when(server.has_snapshot_backpressure(), Self::SNAPSHOT)
             | when(server.search.has_backpressure(), Self::INDEXING)
             | when(server.engine.store.document_readers.has_any(), Self::INDEXING)
+            | when(server.engine.store.outboxes.has_backpressure(), Self::OUTBOX)
             | when(is_replica, Self::REPLICA)
             | when(is_replica && !server.replication.is_link_up(), Self::PRIMARY_DOWN)
             | when(server.lacks_replicas(), Self::FEW_REPLICAS)
@@ -89,7 +92,7 @@ impl Restrictions {
         match self {
             _ if self.is_empty() => Some(Flags::empty()),
             Self::MEMORY => Some(Flags::DENYOOM),
-            _ => (Self::MEMORY | Self::SNAPSHOT | Self::INDEXING | Self::REPLICA)
+            _ => (Self::MEMORY | Self::SNAPSHOT | Self::INDEXING | Self::OUTBOX | Self::REPLICA)
                 .contains(self)
                 .then_some(Flags::DENYOOM | Flags::WRITE),
         }
@@ -253,6 +256,7 @@ fn check_delays(call: &mut Call<'_>, restrictions: Restrictions) -> CommandResul
     if waits_for_memory
         || waits_for_copies && call.executor.waits_for_copies(call.key_ids())
         || restrictions.contains(Restrictions::INDEXING) && waits_for_indexer(call)
+        || restrictions.contains(Restrictions::OUTBOX) && waits_for_outbox(call)
     {
         return Err(WaitReason::Backpressure.into());
     }
@@ -270,6 +274,16 @@ fn waits_for_indexer(call: &Call<'_>) -> bool {
         && !call.is_queued()
         && call.has_flag(MAY_WRITE)
         && call.commands().any(is_delayed)
+}
+
+/// Returns `true` if the command may write a key of a change feed that delays its writers.
+fn waits_for_outbox(call: &Call<'_>) -> bool {
+    let server = call.server();
+    let is_delayed = |(db, command, args): (u16, &Command, Args<'_>)| match command.spec.run {
+        Run::Script { .. } => server.waits_for_outbox(None),
+        _ => command.key_names(args).any(|key| server.waits_for_outbox(Some((db, key.bytes)))),
+    };
+    !call.is_queued() && call.has_flag(MAY_WRITE) && call.commands().any(is_delayed)
 }
 
 fn is_paused(call: &Call<'_>) -> bool {

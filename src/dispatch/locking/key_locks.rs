@@ -5,6 +5,7 @@ use tsubame_storage::keyspace::{Key, KeyHint, KeyId, LockSet};
 
 use crate::dispatch::blocking;
 use crate::dispatch::call::{Call, Cost};
+use crate::dispatch::executor::Executor;
 use crate::dispatch::task::Task;
 use crate::server::command::{CommandResult, Completion, Flags, Group, Stop, WaitReason};
 
@@ -54,6 +55,27 @@ impl Call<'_> {
     pub(in crate::dispatch) fn passes_busy_script(&self) -> bool {
         self.command.flags.intersects(Flags::ALLOW_BUSY)
             && self.server().scripting.running.is_busy()
+    }
+}
+
+impl Executor {
+    /// Runs `f` as a section of a [`Task`] that writes one key, unless that is locked. Clients that
+    /// are blocked on the key are served at the commit.
+    pub fn with_key<R>(
+        &mut self,
+        key: &Key<'_>,
+        f: impl FnOnce(&mut Self) -> R,
+    ) -> Result<R, Stop> {
+        self.keys.clear();
+        self.keys.push(KeyHint::new(key));
+        let result = self.with_shards(&self.shards_of(self.all_keys()), |executor| {
+            let is_free = !executor.store().lock_table.has_owners()
+                || !executor.keyspace(0).is_locked(key.id())
+                    && blocking::add_blocked_client_keys(executor, &[key.id()]);
+            if is_free { Ok(f(executor)) } else { Err(executor.key_target(false).into()) }
+        });
+        self.keys.clear();
+        result?
     }
 }
 

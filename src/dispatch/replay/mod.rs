@@ -16,6 +16,7 @@ use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, RespVersion, Span};
 use tsubame_base::shard::{KeyspaceAccess, spin_wait};
 use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey};
+use tsubame_storage::oplog::Record;
 use tsubame_types::snapshot::IncrementalSnapshot;
 
 use super::admission;
@@ -102,11 +103,13 @@ pub struct ReplayBatch {
     bytes: Vec<u8>,
     spans: Vec<Span>,
     commands: Vec<(ReplayCommand, Range<usize>)>,
+    /// The records with messages for the outboxes of change feeds.
+    feed_records: Vec<Record>,
 }
 
 impl ReplayBatch {
     pub fn new(bytes: Vec<u8>, spans: Vec<Span>) -> Self {
-        Self { bytes, spans, commands: Vec::new() }
+        Self { bytes, spans, ..Self::default() }
     }
 
     pub fn bytes(&self) -> &[u8] {
@@ -121,6 +124,18 @@ impl ReplayBatch {
     /// Appends a command whose arguments are at `spans`.
     pub fn push(&mut self, entry: ReplayCommand, spans: Range<usize>) {
         self.commands.push((entry, spans));
+    }
+
+    /// Appends a record with a message for an outbox.
+    pub fn push_feed_record(&mut self, record: Record) {
+        self.feed_records.push(record);
+    }
+
+    /// Returns the messages for outboxes within a range of [`ReplayBatch::bytes`].
+    pub fn feed_messages(&self, bytes: Range<usize>) -> impl ExactSizeIterator<Item = &[u8]> {
+        let index = |byte| self.feed_records.partition_point(|it| it.bytes().start < byte);
+        let records = &self.feed_records[index(bytes.start)..index(bytes.end)];
+        records.iter().map(|record| self.args(record.spans()).at(1))
     }
 
     pub fn len(&self) -> usize {

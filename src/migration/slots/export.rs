@@ -12,19 +12,20 @@ use parking_lot::Mutex;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
-use tokio::time::{Instant, interval, timeout};
+use tokio::time::{Instant, interval, timeout, timeout_at};
 use tsubame_base::shard::WakeSet;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::TemporaryMemory;
 use tsubame_config::ClientClass;
 use tsubame_consensus::ConsensusError;
+use tsubame_storage::feed::SavedRecords;
 use tsubame_storage::oplog::{LogDecoder, LogFormat, Reader, RecordKind, write_command};
 use tsubame_transport::peer::{PeerConnection, PeerError};
 use tsubame_transport::stream::Stream;
 
 use super::filter::{FilterError, SlotFilter};
 use super::handover::{self, Handover};
-use super::syncslots_command;
+use super::{feeds, syncslots_command};
 use crate::dispatch::on_worker;
 use crate::persistence::snapshot::slots::{BatchEvent, QUEUE_BYTES, SlotBatch, SnapshotPoints};
 use crate::replication::{ClientRegistration, connect, primary_credentials};
@@ -90,6 +91,8 @@ enum ExportError {
     Overflow,
     #[error("Slot export {0}")]
     ColdRead(tsubame_storage::tier::ColdReadError),
+    #[error("A change feed is defined, and the target is not a Tsubame server")]
+    ForeignTarget,
     #[error("Slots are no longer owned by myself")]
     NotOwner,
     #[error("Unpaused before migration completed (migration may have succeeded with lost writes)")]
@@ -123,6 +126,7 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMigration>) {
         term: None,
         has_sent_idmp: Arc::default(),
         sent_catalog_digest: None,
+        sent_records: SavedRecords::default(),
     };
     let mut result = tokio::select! {
         result = export.run() => Some(result),
@@ -131,6 +135,10 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMigration>) {
     // The connection is closed now, so the target can no longer start to claim the slots.
     if export.is_granted && !matches!(result, Some(Ok(()))) && export.has_target_claimed().await {
         result = Some(Ok(()));
+    }
+    if matches!(result, Some(Ok(()))) && export.sent_records.streams().next().is_some() {
+        feeds::discard_records(&server, take(&mut export.sent_records), job.slots().collect())
+            .await;
     }
     if export.has_paused_writes {
         server.pause.release(PausePurpose::SlotMigration);
@@ -183,6 +191,8 @@ struct Export {
     has_sent_idmp: Arc<AtomicBool>,
     /// Identifies the search definitions that were last sent.
     sent_catalog_digest: Option<u64>,
+    /// The records of change feeds that the target has been given.
+    sent_records: SavedRecords,
 }
 
 /// Changes to slots whose copy has started. They are sent once that copy is complete.
@@ -293,6 +303,7 @@ enum TargetRequest {
 
 impl Export {
     async fn run(&mut self) -> Result<(), ExportError> {
+        self.check_feed_target()?;
         self.term = handover::current_term(&self.server).await?;
         let mut connection = self.connect_with_retry().await?;
         let registration =
@@ -354,6 +365,14 @@ impl Export {
         })
     }
 
+    /// Fails if the target would ignore change feeds.
+    fn check_feed_target(&self) -> Result<(), ExportError> {
+        let has_feeds =
+            self.server.config.change_feed.is_set() || self.sent_records.streams().next().is_some();
+        let is_tsubame = self.server.cluster.iter().all(|it| it.is_tsubame(&self.job.target));
+        if has_feeds && !is_tsubame { Err(ExportError::ForeignTarget) } else { Ok(()) }
+    }
+
     /// Returns the command that gives the target the search definitions, or nothing if they have been
     /// sent. This node may have the only copy, which it loses with its last slot.
     fn unsent_definitions(&mut self) -> Vec<u8> {
@@ -405,6 +424,9 @@ impl Export {
         args.extend(numbers.iter().map(String::as_str));
         args.extend(self.job.forbids_eviction.then_some("NOEVICT"));
         args.extend(self.job.is_requested.then_some("REQUESTED"));
+        let feeds =
+            Vec::from_iter(self.server.config.change_feed.all().iter().map(|it| it.selection()));
+        args.extend(feeds.iter().flat_map(|feed| ["FEED", feed]));
         connection.request(&args).await?.into_status()?;
         connection.write(&syncslots_command(&format!("CAPA {TSUBAME_CAPA}"))).await?;
         connection.write(&syncslots_command("ACK")).await?;
@@ -539,10 +561,17 @@ impl Export {
                     continue;
                 }
             }
-            if let Some((end, _)) = pause
+            if let Some((end, deadline)) = pause
                 && changes.filter.offset() >= end
                 && !std::mem::replace(&mut has_sent_paused, true)
             {
+                let records = feeds::committed_records(&self.server, self.job.slots().collect());
+                let records = timeout_at(deadline, records).await;
+                let records = records.map_err(|_| ExportError::PauseTimeout)?;
+                self.sent_records = records.ok_or(ExportError::NotOwner)?;
+                self.check_feed_target()?;
+                feeds::write_records(&self.sent_records, &mut changes.bytes);
+                changes.temporary.set(changes.bytes.capacity());
                 changes.bytes.extend(self.unsent_definitions());
                 changes.bytes.extend(syncslots_command("PAUSED"));
             }

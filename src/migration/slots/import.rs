@@ -21,7 +21,7 @@ use tsubame_transport::stream::Stream;
 
 use super::handover::{self, Handover};
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
-use super::syncslots_command;
+use super::{feeds, syncslots_command};
 use crate::dispatch::{
     Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, drop_slots,
     on_worker, under_barrier,
@@ -59,7 +59,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const CAUGHT_UP_BYTES_MAX: u64 = 64 * 1024;
 
 /// How often the replicas' acknowledgements are checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The memory accounting misses a batch until its next correction, because another thread has
 /// allocated it. A `NOEVICT` import corrects it at this interval, and before each large batch.
@@ -231,7 +231,7 @@ fn propagate_establish(executor: &mut Executor, job: &SlotMigration) {
 /// Returns `true` if the import must wait before it changes anything: a replica is catching up for
 /// a failover, or the final snapshot of a shutdown is being written, which would lack the imported
 /// keys.
-fn must_wait_for_pause(server: &Server) -> bool {
+pub(super) fn must_wait_for_pause(server: &Server) -> bool {
     let now_ms = unix_ms();
     let pauses = [PausePurpose::Failover, PausePurpose::Shutdown, PausePurpose::SaveOrLoad];
     server.is_stopping() || pauses.iter().any(|reason| server.pause.is_active_for(*reason, now_ms))
@@ -466,6 +466,8 @@ impl Import {
                 let unknown =
                     || ImportError::Command("SELECT: DB index is out of range".to_owned());
                 self.db = self.server.engine.store.select_db(db.into()).ok_or_else(unknown)?;
+            } else if record.kind == RecordKind::Feed {
+                commands.push_feed_record(record);
             } else if record.kind == RecordKind::Command {
                 let args = commands.args(record.spans());
                 let logged = ReplayCommand::parse(&self.server, self.db, &args);
@@ -495,6 +497,10 @@ impl Import {
                 return Err(ImportError::CommandFailed);
             }
             next = end + result.count;
+        }
+        let has_records = commands.feed_messages(0..commands.bytes().len()).len() > 0;
+        if has_records && !feeds::import_records(&self.server, commands).await {
+            return Err(ImportError::Demoted);
         }
         Ok(())
     }

@@ -9,6 +9,7 @@
 //! knows whether its keys of those slots are complete.
 
 mod export;
+mod feeds;
 mod filter;
 mod handover;
 mod import;

@@ -63,6 +63,7 @@ impl EventLoop {
                 reload_tls_if_due(&self.executor.server);
                 crate::commands::search::cron(&self.executor, second_ms);
             }
+            crate::feed::cron(&mut self.executor);
             check_save_points(&self.executor.server);
             check_auto_rewrite(&self.executor.server);
             self.check_shutdown();

@@ -492,6 +492,7 @@ impl EventLoop {
             Message::Fence { scans, guard } => self.fences.hold(scans, guard),
             Message::FencePassed => self.resume_publishers(),
             Message::Demoted => self.unblock_after_demotion(),
+            Message::DeliverChanges => self.tasks.push(crate::feed::delivery_task()),
             Message::Rebind => {
                 if let Err(error) = self.listen() {
                     tracing::warn!("Failed to listen on the new addresses: {error}");

@@ -459,6 +459,8 @@ struct Replayer<'a> {
     /// The start of the open transaction: file offset, index in `pending`, and replication
     /// position.
     multi: Option<(u64, usize, LogPosition)>,
+    /// The messages of that transaction for the outboxes of change feeds.
+    feed_messages: Vec<Vec<u8>>,
     /// The current replication position, if the file has `#LOG` annotations.
     log: LogPosition,
     /// The offset in the first of them.
@@ -488,6 +490,7 @@ impl<'a> Replayer<'a> {
             pending,
             since_multi_key,
             multi,
+            feed_messages: Vec::new(),
             log,
             first_offset: None,
             own_end: 0,
@@ -567,8 +570,14 @@ impl<'a> Replayer<'a> {
                 RecordKind::DropSlot(slot) if self.server.engine.store.is_per_slot() => {
                     self.push(Action::DropSlot(slot), record)?;
                 }
+                RecordKind::Feed => self.feed_messages.push(block.args(record).at(1).to_vec()),
                 RecordKind::Annotation => self.annotate(&block, record)?,
                 _ => {}
+            }
+            if !self.feed_messages.is_empty() && self.multi.is_none() {
+                let outboxes = &self.server.engine.store.outboxes;
+                outboxes.replay(self.feed_messages.iter().map(Vec::as_slice));
+                self.feed_messages.clear();
             }
         }
         Ok(())

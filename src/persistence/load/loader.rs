@@ -15,7 +15,7 @@ use tsubame_config::Config;
 use tsubame_scripting::functions::{FunctionEngine, Registry};
 use tsubame_storage::keyspace::FromConfig;
 use tsubame_storage::rdb::{
-    Item, Parser, RdbError, Record, SEARCH_AUX_FIELD, SEARCH_GRAPH_AUX_FIELD,
+    FEED_AUX_FIELD, Item, Parser, RdbError, Record, SEARCH_AUX_FIELD, SEARCH_GRAPH_AUX_FIELD,
 };
 use tsubame_types::Limits;
 
@@ -76,6 +76,7 @@ pub(super) struct Loader<'a> {
     engine: Option<FunctionEngine>,
     /// A merge keeps the indexes that exist instead.
     indexes: Catalog,
+    feed_messages: Vec<Vec<u8>>,
     /// Whether to resume the operation log at the position that the stream records.
     pub(super) may_resume_log: bool,
     /// Set by [`verify`]: the size of the largest record to decode. Nothing is inserted.
@@ -87,7 +88,8 @@ pub(super) struct Loader<'a> {
 impl<'a> Loader<'a> {
     pub(super) fn new(server: &'a Server, options: LoadOptions) -> Self {
         let (done, results) = channel();
-        let expiry_cutoff_ms = if options.drop_expired { unix_ms() } else { 0 };
+        let drops_expired = options.drop_expired && !server.config.change_feed.is_set();
+        let expiry_cutoff_ms = if drops_expired { unix_ms() } else { 0 };
         let limits = Limits::from_config(&server.config);
         let logs_key_names = !server.config.hide_user_data_from_log.get();
         let propagates_expired = AtomicBool::new(false);
@@ -114,6 +116,7 @@ impl<'a> Loader<'a> {
             libraries: Registry::default(),
             engine: None,
             indexes: Catalog::default(),
+            feed_messages: Vec::new(),
             may_resume_log: false,
             dry_run: None,
             blocks: None,
@@ -174,6 +177,9 @@ impl<'a> Loader<'a> {
                 }
                 Item::Aux { name, value } if name == SEARCH_GRAPH_AUX_FIELD.as_bytes() => {
                     self.indexes.restore_graph(&value);
+                }
+                Item::Aux { name, value } if name == FEED_AUX_FIELD.as_bytes() => {
+                    self.feed_messages.push(value);
                 }
                 Item::Aux { name, value } => {
                     log_aux_field(&name, &value);
@@ -407,9 +413,9 @@ impl<'a> Loader<'a> {
                 |_| {},
             )?;
         }
-        let Self { stats, open_slots, importing, libraries, indexes, .. } = self;
+        let Self { stats, open_slots, importing, libraries, indexes, feed_messages, .. } = self;
         let info = RdbInfo { log: stats.log, open_slots, importing };
-        let definitions = Definitions { libraries, indexes };
+        let definitions = Definitions { libraries, indexes, feed_messages };
         result.map(|()| StagedLoad { stats, options, info, definitions })
     }
 }

@@ -157,7 +157,8 @@ pub struct LoadOptions {
     pub mode: LoadMode,
     /// The length of the stream, or 0 if it is unknown. INFO uses it to report progress.
     pub bytes_total: u64,
-    /// Whether to skip expired keys. A replica keeps them until its primary deletes them.
+    /// Whether to skip expired keys. A replica keeps them until its primary deletes them. They are
+    /// also kept for change feeds, which report their expiry.
     pub drop_expired: bool,
     /// The generation of the replication link that delivers the stream. The load is cancelled when
     /// that link is no longer current.
@@ -177,6 +178,8 @@ pub(super) struct StagedLoad {
 pub(super) struct Definitions {
     libraries: Registry,
     indexes: Catalog,
+    /// The messages that fill the outboxes of change feeds.
+    feed_messages: Vec<Vec<u8>>,
 }
 
 impl StagedLoad {
@@ -323,7 +326,7 @@ pub(super) fn replace_all(
     server: &Server,
     is_complete: bool,
     link: Option<u64>,
-    Definitions { libraries, indexes }: Definitions,
+    Definitions { libraries, indexes, feed_messages }: Definitions,
     on_activate: impl FnOnce(&mut Executor) + Send + 'static,
 ) -> Result<(), LoadError> {
     let activated = under_barrier(server, move |executor| {
@@ -336,6 +339,7 @@ pub(super) fn replace_all(
             ks.commit_staged();
             server.scripting.functions.replace(libraries);
             replace_indexes(&server, indexes);
+            server.engine.store.outboxes.replace(feed_messages.iter().map(Vec::as_slice));
             on_activate(executor);
         } else {
             ks.discard_staged();

@@ -31,6 +31,7 @@ use parking_lot::MutexGuard;
 use tsubame_base::sys::unix_ms;
 use tsubame_cluster::nodes_conf::push_slots;
 use tsubame_scripting::functions::Registry;
+use tsubame_storage::feed::SavedRecords;
 use tsubame_storage::keyspace::{Block, EntrySink};
 use tsubame_storage::rdb::{Checksum, Encoder, Format, Unsupported};
 use tsubame_storage::stats::ScratchThread;
@@ -143,6 +144,8 @@ pub struct SnapshotPoint {
     libraries: Arc<Registry>,
     /// The commands that define the search indexes.
     search_statements: Vec<Vec<u8>>,
+    /// The undelivered records of change feeds.
+    feed_records: SavedRecords,
     /// For each database, the number of keys and the number of keys with an expiry time.
     db_sizes: Vec<(usize, usize)>,
     aux_fields: Vec<(&'static str, String)>,
@@ -330,6 +333,7 @@ fn create_snapshot_point(
         changes,
         libraries,
         search_statements,
+        feed_records: server.engine.store.outboxes.save(|_| true),
         db_sizes,
         aux_fields,
         importing,

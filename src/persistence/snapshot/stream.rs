@@ -12,7 +12,8 @@ use tsubame_base::sys::unix_ms;
 use tsubame_config::{Config, VALKEY_VERSION};
 use tsubame_storage::keyspace::{Block, Usage};
 use tsubame_storage::rdb::{
-    Checksum, Encoder, Format, PartEncoder, SEARCH_AUX_FIELD, SEARCH_GRAPH_AUX_FIELD,
+    Checksum, Encoder, FEED_AUX_FIELD, Format, PartEncoder, SEARCH_AUX_FIELD,
+    SEARCH_GRAPH_AUX_FIELD,
 };
 use tsubame_storage::tier::ColdReadError;
 use tsubame_types::snapshot::SnapshotPart;
@@ -337,6 +338,10 @@ impl SnapshotWriter<'_> {
         }
         for statement in &self.point.search_statements {
             encoder.aux(&mut header, SEARCH_AUX_FIELD, statement);
+        }
+        for message in self.point.feed_records.messages() {
+            encoder.aux(&mut header, FEED_AUX_FIELD, message);
+            self.write(&std::mem::take(&mut header))?;
         }
         // A graph is only a hint, so it need not be that of the snapshot point.
         let catalog = self.server.search.catalog().clone();

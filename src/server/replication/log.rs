@@ -65,8 +65,7 @@ impl Server {
     /// Appends the pending record, and then enables or disables the log.
     pub fn set_log_enabled(&self, log: &mut PendingWrites, is_on: bool) {
         log.end_transaction();
-        if !log.is_empty() {
-            self.engine.oplog.append(log);
+        if self.append_to_log(log, 0).is_some() {
             self.engine.oplog.wake_readers();
         }
         // A replica's log is a copy of its primary's stream, so local writes are not added.

@@ -688,6 +688,17 @@ impl Replication {
         replicas.iter().filter(sends_acks).any(|replica| replica.acked() < offset)
     }
 
+    /// Like [`Replication::has_replica_behind`], but ignores a replica that has sent nothing for
+    /// `timeout_ms`.
+    pub fn has_live_replica_behind(&self, offset: u64, timeout_ms: u64) -> bool {
+        self.replicas.lock().iter().any(|replica| {
+            replica.state() == ReplicaState::Online
+                && replica.sends_acks
+                && replica.acked() < offset
+                && monotonic_ms() < replica.last_input_ms.load(Ordering::Relaxed) + timeout_ms
+        })
+    }
+
     /// Sends REPLCONF GETACK to all replicas. Otherwise they acknowledge once per second.
     pub fn request_acks(&self) {
         self.send_request(ServiceRequest::GetAck);

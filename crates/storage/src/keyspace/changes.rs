@@ -6,6 +6,7 @@
 //! * marks the running command for propagation, verbatim unless the handler rewrites it;
 //! * queues the keyspace event if `notify-keyspace-events` enables its class;
 //! * updates the secondary indexes (`indexes.rs`), and notes the key for search (`documents.rs`);
+//! * gives change feeds a record with the value (`capture.rs`);
 //! * counts what compaction could free (`compact/pending.rs`);
 //! * fails the transactions that `WATCH` the key;
 //! * invalidates client-side caches;
@@ -13,6 +14,7 @@
 //!
 //! Flushing and swapping whole databases is handled in `flush.rs`.
 
+use super::capture::Contents;
 use super::events::{Event, NotifyClass, Subkeys};
 use super::key::Key;
 use super::obj::ObjType;
@@ -104,6 +106,20 @@ impl Keyspace<'_> {
         event: &'static str,
         count: usize,
     ) {
+        self.capture(key, event);
+        self.changed_without_capture(key, class, event, count);
+    }
+
+    /// Like [`Keyspace::changed`], but without a record for change feeds. For a removal, which is
+    /// captured while its value exists, and for the stream of a feed.
+    #[inline]
+    pub fn changed_without_capture(
+        &mut self,
+        key: &Key<'_>,
+        class: NotifyClass,
+        event: &'static str,
+        count: usize,
+    ) {
         self.add_dirty(count as u64);
         self.record_modification(key);
         self.notify(class, event, key);
@@ -120,6 +136,7 @@ impl Keyspace<'_> {
         event: &'static str,
         count: usize,
     ) {
+        self.capture(key, event);
         self.add_dirty(count as u64);
         self.record_modification(key);
         self.notify(class, event, key);
@@ -147,6 +164,13 @@ impl Keyspace<'_> {
         count: usize,
         is_empty: bool,
     ) {
+        if self.store.config.change_feed.is_set() && count > 0 {
+            // In a feed, `hexpired` has the removed fields, which a command has already freed.
+            self.capture(key, if event == "hexpired" { "hdel" } else { event });
+            if is_empty {
+                self.capture(key, "del");
+            }
+        }
         self.record_modification(key);
         self.notify(class, event, key);
         if is_empty {
@@ -163,11 +187,24 @@ impl Keyspace<'_> {
     /// Deletes a key and reports the change. Returns `true` if the key was in the table, even if it
     /// had already expired.
     pub fn delete(&mut self, key: &Key<'_>) -> bool {
-        let existed = self.remove_silently(key);
-        if existed {
-            self.changed(key, NotifyClass::GENERIC, "del", 1);
-        }
-        existed
+        self.delete_with_event(key, NotifyClass::GENERIC, "del")
+    }
+
+    /// Like [`Keyspace::delete`], with another keyspace event. Change feeds still report `del`.
+    #[inline]
+    pub fn delete_with_event(
+        &mut self,
+        key: &Key<'_>,
+        class: NotifyClass,
+        event: &'static str,
+    ) -> bool {
+        let db = self.db;
+        let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return false };
+        self.capture_with(key, "del", Contents::Removed(&entry));
+        let entry = self.save_for_undo(db, key, entry);
+        self.effects.garbage.extend(entry);
+        self.changed_without_capture(key, class, event, 1);
+        true
     }
 
     /// Removes a key without reporting a change, typically before the caller stores and reports a

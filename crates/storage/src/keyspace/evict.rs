@@ -13,6 +13,7 @@ use tsubame_config::{Config, EvictionRule, MaxmemoryPolicy};
 use tsubame_types::table::{Pointer, Ref, Table, cursor_for_hash, prefetch_line};
 
 use super::access::AccessClock;
+use super::capture::Contents;
 use super::counts::find_rank;
 use super::db::{Db, TableId};
 use super::entry::Entry;
@@ -401,7 +402,9 @@ impl Keyspace<'_> {
         part.publish_memory(true);
         self.before_document_write(db, &key, Some(&entry));
         self.stats.evicted_keys.add(1);
-        self.with_db(db).changed(&key, NotifyClass::EVICTED, "evicted", 0);
+        let mut ks = self.with_db(db);
+        ks.capture_with(&key, "evicted", Contents::Removed(&entry));
+        ks.changed_without_capture(&key, NotifyClass::EVICTED, "evicted", 0);
         self.propagate_deletion(db, &key, self.store.config.lazyfree_lazy_eviction.get());
         self.effects.log.end_transaction();
         self.shard_mut(self.store.shards.of_slot(slot)).dbs.free_unused();

@@ -5,6 +5,7 @@
 //! shard, and each table keeps one for each segment (a group of buckets). A sweep skips the shards
 //! and segments in which nothing is due.
 
+use super::capture::Contents;
 use super::db::TableId;
 use super::events::NotifyClass;
 use super::key::Key;
@@ -129,7 +130,9 @@ impl Keyspace<'_> {
             self.before_document_write(db, &key, Some(&entry));
             store.record_expired(key.hash, now_ms);
             self.stats.expired_keys.add(1);
-            self.with_db(db).changed(&key, NotifyClass::EXPIRED, "expired", 0);
+            let mut ks = self.with_db(db);
+            ks.capture_with(&key, "expired", Contents::Removed(&entry));
+            ks.changed_without_capture(&key, NotifyClass::EXPIRED, "expired", 0);
             self.propagate_deletion(db, &key, lazy);
             self.effects.log.end_transaction();
             self.free_entry(entry, lazy, "expire-del");

@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tsubame_base::sys::defrag::Defrag;
 use tsubame_types::blob::Field;
+use tsubame_types::hash::Hash;
 use tsubame_types::set::Set;
 use tsubame_types::table::{DefragCursor, Table, hash_bytes};
 
 use super::db::Db;
-use super::entry::{Entry, into_obj_mut};
+use super::entry::{Entry, into_obj_mut, into_typed_mut};
 use super::events::NotifyClass;
 use super::key::Key;
 use super::obj::{Obj, ObjType};
@@ -219,6 +220,40 @@ impl Keyspace<'_> {
         }
     }
 
+    /// Deletes the expired fields of a hash that a feed covers. A write could otherwise replace one
+    /// before its value has been reported.
+    #[inline(never)]
+    pub(super) fn expire_fields_for_feeds(&mut self, key: &Key<'_>) {
+        let (db, now_ms) = (self.db, self.expiry_cutoff_ms());
+        let is_due = |entry: &Entry| {
+            entry.min_field_expiry_ms().is_some_and(|at| at <= now_ms)
+                && entry.kind() == ObjType::Hash
+        };
+        if !may_have_field_ttls()
+            || !self.db_for_key(db, key).find(key).is_some_and(|entry| is_due(&entry))
+            || !self.is_covered_by_feed(key)
+        {
+            return;
+        }
+        let Some(Ok(hash)) = self.find_live_mut(key).map(into_typed_mut::<Hash>) else { return };
+        let (mut fields, mut next) = (Vec::new(), Some(0));
+        while let Some(cursor) = next {
+            let sweep = hash.sweep_expired(now_ms, STEP_FIELDS, cursor, |it| fields.push(it));
+            next = (sweep.cursor != 0).then_some(sweep.cursor);
+        }
+        let (is_empty, is_volatile) = (hash.is_empty(), hash.volatile_len() > 0);
+        if !is_volatile {
+            self.clear_field_expiry(key);
+        }
+        if !fields.is_empty() {
+            let names = Vec::from_iter(fields.iter().map(|field| field.name().into()));
+            let mut ks = self.with_db(db);
+            ks.writer_id = 0;
+            ks.capture_expired_fields(key, &fields);
+            ks.report_expired(key, ObjType::Hash, &names, is_empty);
+        }
+    }
+
     /// Records that the hash at `key` has no expiring fields left.
     pub fn clear_field_expiry(&mut self, key: &Key<'_>) {
         let db = self.db;
@@ -249,7 +284,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Runs the write hook for expired elements that were removed, and propagates their deletion.
+    /// Runs the write hook for expired elements that were removed, and propagates their deletion. The
+    /// caller has captured the fields of a hash.
     fn report_expired(
         &mut self,
         key: &Key<'_>,
@@ -261,6 +297,12 @@ impl Keyspace<'_> {
             ObjType::Set => (NotifyClass::SET, "sexpired", "SREM"),
             _ => (NotifyClass::HASH, "hexpired", "HDEL"),
         };
+        if kind == ObjType::Set {
+            self.capture(key, event);
+        }
+        if is_empty {
+            self.capture(key, "del");
+        }
         let mut subkeys = self.subkeys(class);
         names.iter().for_each(|name| subkeys.push(name));
         self.store.record_expired(key.hash, self.now_ms);
@@ -294,12 +336,11 @@ impl Keyspace<'_> {
         if entry.min_field_expiry_ms().is_some() {
             entry.expand();
         }
-        let mut expired = Vec::new();
+        let (mut expired, mut fields) = (Vec::new(), Vec::new());
         let (kind, is_empty, earliest) = match into_obj_mut(entry) {
             Some(Obj::Hash(hash)) => {
-                hash.sweep_expired(now_ms, STEP_FIELDS, 0, |field| {
-                    expired.push(field.name().into())
-                });
+                hash.sweep_expired(now_ms, STEP_FIELDS, 0, |field| fields.push(field));
+                expired.extend(fields.iter().map(|field| field.name().into()));
                 (ObjType::Hash, hash.is_empty(), hash.min_expiry_ms())
             }
             Some(Obj::Set(set)) => {
@@ -309,7 +350,9 @@ impl Keyspace<'_> {
             _ => return,
         };
         if !expired.is_empty() {
-            self.with_db(db).report_expired(key, kind, &expired, is_empty);
+            let mut ks = self.with_db(db);
+            ks.capture_expired_fields(key, &fields);
+            ks.report_expired(key, kind, &expired, is_empty);
             if is_logged {
                 self.effects.log.end_transaction();
             }

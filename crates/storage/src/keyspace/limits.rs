@@ -4,6 +4,7 @@ use tsubame_config::Config;
 use tsubame_types::hash::HashLimits;
 use tsubame_types::list::NodeLimit;
 use tsubame_types::set::SetLimits;
+use tsubame_types::stream::StreamNodeLimits;
 use tsubame_types::{Limits, zset};
 
 /// A set of limits whose values are settings.
@@ -55,6 +56,17 @@ impl FromConfig for HashLimits {
         Self {
             listpack_entries: config.hash_max_listpack_entries.get(),
             listpack_value: config.hash_max_listpack_value.get(),
+        }
+    }
+}
+
+impl FromConfig for StreamNodeLimits {
+    #[inline]
+    fn from_config(config: &Config) -> Self {
+        let size = |value: i64| usize::try_from(value).unwrap_or(0);
+        Self {
+            bytes: size(config.stream_node_max_bytes.get()),
+            entries: size(config.stream_node_max_entries.get()),
         }
     }
 }

@@ -6,6 +6,7 @@
 
 mod access;
 mod blocked;
+mod capture;
 mod changes;
 mod cold_values;
 mod compact;

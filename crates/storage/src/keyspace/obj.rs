@@ -325,6 +325,7 @@ pub struct WrongType;
 /// Converts between a concrete [`Value`] type and an [`Obj`].
 pub trait Typed: Sized {
     const IS_EXTENSION: bool = false;
+    const IS_HASH: bool = false;
 
     fn of(obj: &Obj) -> Option<&Self>;
     fn of_mut(obj: &mut Obj) -> Option<&mut Self>;
@@ -334,6 +335,8 @@ pub trait Typed: Sized {
 macro_rules! typed {
     ($($variant:ident),*) => {$(
         impl Typed for $variant {
+            const IS_HASH: bool = matches!(ObjType::$variant, ObjType::Hash);
+
             fn of(obj: &Obj) -> Option<&Self> {
                 match obj {
                     Obj::$variant(value) => Some(value),

@@ -18,6 +18,7 @@ use super::replica_keys::ReplicaKeys;
 use super::shard_data::ShardData;
 use super::totals::KeyTotals;
 use super::tracking::TrackingState;
+use crate::feed::Outboxes;
 use crate::tier::Tier;
 
 /// All shards, and the keyspace state that is shared between them.
@@ -56,6 +57,8 @@ pub struct Store {
     /// Changes only under the global barrier.
     has_search_indexes: AtomicBool,
     pub document_readers: DocumentReaders,
+    /// The undelivered records of change feeds. A scratch store shares them.
+    pub outboxes: Arc<Outboxes>,
     /// The SSD tier, if tiered storage is enabled. Other code uses the methods in `tier/queries.rs`.
     pub tier: Option<&'static Tier>,
     /// In a scratch store, the hashes and databases of the modified keys. `None` in the main store.
@@ -126,6 +129,7 @@ impl Store {
             tracking,
             has_search_indexes: false.into(),
             document_readers: DocumentReaders::default(),
+            outboxes: Arc::default(),
             tier: None,
             changed_keys: None,
         }
@@ -134,7 +138,7 @@ impl Store {
     /// Creates a single-threaded scratch store for entries detached from this store.
     pub fn new_scratch(&self) -> Self {
         let mut scratch = Self::build(self.config.clone(), (1, 1), false, false);
-        scratch.databases = self.databases;
+        (scratch.databases, scratch.outboxes) = (self.databases, self.outboxes.clone());
         // Record changes through the client tracking hook, so that the normal write path needs no
         // additional check.
         scratch.changed_keys = Some(Mutex::default());

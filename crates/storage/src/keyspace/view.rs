@@ -11,6 +11,7 @@ use tsubame_base::sys::{CapacityCheck, unix_us};
 use tsubame_types::table::{Ref, RefMut};
 
 use super::access::{AccessClock, BLESSED};
+use super::capture::Contents;
 use super::cold_values::LoadedValues;
 use super::db::Db;
 use super::documents::ChangedDocuments;
@@ -92,6 +93,7 @@ impl Effects {
             && self.flushed.is_empty()
             && self.latency_samples.is_empty()
             && self.log.is_empty()
+            && self.log.feed.is_empty()
             && self.expansions.is_empty()
             && self.documents.is_empty()
             && self.cold_values.to_unload.is_empty()
@@ -144,6 +146,8 @@ pub struct Keyspace<'a> {
     pub frozen_time_us: Option<&'a mut u64>,
     /// The caller is a script. As in Valkey, the strings that it sets are not encoded as integers.
     pub is_script: bool,
+    /// The command comes from the AOF, a primary or a slot migration.
+    pub is_replay: bool,
     /// `CLIENT NO-TOUCH`: lookups do not update the LRU and LFU bits.
     pub no_touch: bool,
     /// ID of the writing client, for `CLIENT TRACKING NOLOOP`. Zero if there is none or the ID is
@@ -179,6 +183,7 @@ impl<'a> Keyspace<'a> {
             now_ms,
             frozen_time_us: None,
             is_script: false,
+            is_replay: false,
             expiry_policy: ExpiryPolicy::Delete,
             no_touch: false,
             writer_id: 0,
@@ -201,6 +206,7 @@ impl<'a> Keyspace<'a> {
             now_ms: self.now_ms,
             frozen_time_us: self.frozen_time_us.as_deref_mut(),
             is_script: self.is_script,
+            is_replay: self.is_replay,
             expiry_policy: self.expiry_policy,
             no_touch: self.no_touch,
             writer_id: self.writer_id,
@@ -316,7 +322,7 @@ impl<'a> Keyspace<'a> {
 
     /// Like [`Keyspace::find_live`], but for writing. Saves the key to the undo log first.
     #[inline]
-    fn find_live_mut(&mut self, key: &Key<'_>) -> Option<RefMut<'_, Entry>> {
+    pub(super) fn find_live_mut(&mut self, key: &Key<'_>) -> Option<RefMut<'_, Entry>> {
         let (db, now_ms, policy) = (self.db, self.now_ms, self.expiry_policy);
         if self.effects.undo.is_active() {
             self.save_value(db, key);
@@ -340,6 +346,7 @@ impl<'a> Keyspace<'a> {
         }
         let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return };
         self.before_document_write(db, key, Some(&entry));
+        self.with_db(db).capture_with(key, "expired", Contents::Removed(&entry));
         self.store.record_expired(key.hash, self.now_ms);
         let lazy = self.store.config.lazyfree_lazy_expire.get();
         if let Some(entry) = self.save_for_undo(db, key, entry) {
@@ -348,7 +355,7 @@ impl<'a> Keyspace<'a> {
         self.stats.expired_keys.add(1);
         let mut ks = self.with_db(db);
         ks.writer_id = writer_id;
-        ks.changed(key, NotifyClass::EXPIRED, "expired", 0);
+        ks.changed_without_capture(key, NotifyClass::EXPIRED, "expired", 0);
         self.propagate_deletion(db, key, lazy);
     }
 
@@ -549,12 +556,19 @@ impl<'a> Keyspace<'a> {
         access: AccessClock,
         key: &Key<'_>,
     ) -> Result<Option<&mut T>, WrongType> {
-        if T::IS_EXTENSION {
-            self.start_extension_write(key);
-        }
+        self.start_write::<T>(key);
         let Some(mut entry) = self.find_live_mut(key) else { return Ok(None) };
         touch(access, &mut entry);
         into_typed_mut(entry).map(Some)
+    }
+
+    #[inline(always)]
+    fn start_write<T: Typed>(&mut self, key: &Key<'_>) {
+        if T::IS_EXTENSION {
+            self.start_extension_write(key);
+        } else if T::IS_HASH && self.store.config.change_feed.is_set() {
+            self.expire_fields_for_feeds(key);
+        }
     }
 
     /// Looks up a value of type `T` for writing, and creates an empty one if the key does not
@@ -582,9 +596,7 @@ impl<'a> Keyspace<'a> {
         access: AccessClock,
         key: &Key<'_>,
     ) -> Result<&mut T, WrongType> {
-        if T::IS_EXTENSION {
-            self.start_extension_write(key);
-        }
+        self.start_write::<T>(key);
         // SAFETY: the result is tied to the borrow of `self`, as in `find_live_mut`. The borrow
         // checker rejects this only because of the branch that creates the entry.
         let found = self.find_live_mut(key).map(|found| unsafe { found.unbind_lifetime() });

@@ -12,6 +12,8 @@ use tsubame_base::protocol::{
 };
 use tsubame_base::shard::SLOTS;
 
+use crate::feed::MESSAGE_PREFIX;
+
 /// The prefix of the `PING` message that precedes the deletions of a lost slot in the log. The slot
 /// number follows.
 ///
@@ -51,6 +53,8 @@ pub enum RecordKind {
     Keepalive,
     /// `PING` with the number of a slot that the primary no longer owns.
     DropSlot(u16),
+    /// `PING` with a [message](crate::feed::Message) for the outbox of a change feed.
+    Feed,
     /// `REPLCONF`. `wants_ack` is set for `GETACK`.
     ReplConf {
         wants_ack: bool,
@@ -260,6 +264,9 @@ fn classify(args: &Args<'_>, format: LogFormat) -> Result<RecordKind, DecodeErro
         () if is("select") => {
             let number = args.get(1).filter(|_| args.len() == 2).and_then(parse_i64);
             RecordKind::Select(number.and_then(|it| it.try_into().ok()).unwrap_or(-1))
+        }
+        () if is("ping") && args.get(1).is_some_and(|it| it.starts_with(MESSAGE_PREFIX)) => {
+            RecordKind::Feed
         }
         () if is("ping") => {
             args.get(1).and_then(dropped_slot).map_or(RecordKind::Keepalive, RecordKind::DropSlot)

@@ -15,6 +15,7 @@
 
 mod decoder;
 mod durable;
+mod feed_messages;
 mod pending;
 mod reader;
 mod spill;
@@ -29,6 +30,7 @@ use parking_lot::Mutex;
 pub(crate) use decoder::DROP_SLOT_MESSAGE;
 pub use decoder::{DecodeError, LogDecoder, LogFormat, Record, RecordBatch, RecordKind};
 pub use durable::DurableOffset;
+pub use feed_messages::FeedMessages;
 pub use pending::{ChangeScope, CommandBuilder, PendingWrites, Savepoint, write_command};
 pub use reader::Reader;
 

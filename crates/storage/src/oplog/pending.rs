@@ -3,7 +3,8 @@
 use tsubame_base::protocol::Args;
 use tsubame_base::sys::CapacityCheck;
 
-use super::Oplog;
+use super::{FeedMessages, Oplog};
+use crate::feed::Message;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
@@ -21,6 +22,8 @@ pub struct PendingWrites {
     /// Suppresses the `MULTI` and `EXEC` around the commands that one client command produces, so
     /// that they are applied independently.
     pub skip_multi: bool,
+    /// The commit applies these to the outboxes. If the log is enabled, it has them too.
+    pub feed: FeedMessages,
     /// The propagation state of the running command.
     flags: PropagationFlags,
     /// Whether the modified keys are collected in `keys`.
@@ -67,6 +70,7 @@ pub struct Savepoint {
     len: usize,
     first: Option<(u16, usize)>,
     db: u16,
+    feed_count: usize,
 }
 
 impl PendingWrites {
@@ -181,6 +185,22 @@ impl PendingWrites {
         self.bytes.splice(start + 1..start + 2, digits);
     }
 
+    /// Buffers a message for an outbox, as a part of the current transaction.
+    pub fn push_feed_message(&mut self, message: Message<'_>) {
+        let mut encoded = self.feed.take_buffer();
+        message.write(&mut encoded);
+        self.push_encoded_feed_message(message.db, encoded);
+    }
+
+    pub(crate) fn push_encoded_feed_message(&mut self, db: u16, message: Vec<u8>) {
+        if self.is_enabled {
+            // A record and its change must not be applied independently.
+            self.skip_multi = false;
+            self.push(db, [&b"PING"[..], &message].into_iter());
+        }
+        self.feed.push(message);
+    }
+
     /// Buffers a command that uses no database before the current transaction, unless propagation is
     /// off. A replica that does not know the command would otherwise discard the whole transaction.
     pub fn push_before_transaction(&mut self, args: &[&[u8]]) {
@@ -234,12 +254,18 @@ impl PendingWrites {
             self.transaction_commands, 0,
             "a savepoint must be at the start of a transaction"
         );
-        Savepoint { len: self.bytes.len(), first: self.first, db: self.db }
+        Savepoint {
+            len: self.bytes.len(),
+            first: self.first,
+            db: self.db,
+            feed_count: self.feed.count(),
+        }
     }
 
     /// Discards everything buffered after `savepoint`.
     pub fn rollback_to(&mut self, savepoint: Savepoint) {
         self.bytes.truncate(savepoint.len);
+        self.feed.truncate(savepoint.feed_count);
         (self.first, self.db) = (savepoint.first, savepoint.db);
         (self.transaction_start, self.transaction_commands) = (savepoint.len, 0);
         self.flags = PropagationFlags::default();
@@ -284,6 +310,7 @@ impl PendingWrites {
     pub fn check_capacity(&mut self, check: &mut CapacityCheck) {
         check.visit(&mut self.bytes);
         check.visit(&mut self.keys);
+        self.feed.check_capacity(check);
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod commands;
 mod databases;
+mod feeds;
 mod key_sizes;
 mod memory;
 mod sections;
@@ -65,6 +66,7 @@ static SECTIONS: &[Section] = &[
     section("backup", false, sections::backup),
     section("tiered", false, tiered::tiered),
     section("databases", false, databases::databases),
+    section("feeds", false, feeds::feeds),
     section("threads", false, sections::threads),
     section("stats", true, stats::stats),
     section("replication", true, sections::replication),

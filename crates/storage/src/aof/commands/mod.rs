@@ -27,8 +27,8 @@ pub use self::placeholders::References;
 pub use self::record::RecordWriter;
 use crate::keyspace::{Entry, Obj, ValueRef};
 use crate::rdb::{
-    Checksum, Decoded, FOOTER_BYTES, Item, ModulePayload, PIECES_MARKER, Parser, RdbError, Record,
-    SEARCH_AUX_FIELD,
+    Checksum, Decoded, FEED_AUX_FIELD, FOOTER_BYTES, Item, ModulePayload, PIECES_MARKER, Parser,
+    RdbError, Record, SEARCH_AUX_FIELD,
 };
 
 /// The maximum number of elements per command, as in Redis and Valkey.
@@ -81,6 +81,9 @@ pub fn rdb_to_commands(
             }
             Item::Function(code) => write_command(&mut out, &[b"FUNCTION", b"LOAD", &code]),
             Item::Aux { name, value } if name == SEARCH_AUX_FIELD.as_bytes() => out.extend(value),
+            Item::Aux { name, value } if name == FEED_AUX_FIELD.as_bytes() => {
+                write_command(&mut out, &[b"PING", &value]);
+            }
             Item::SlotImport { job, ranges } => write_import(&mut out, &job, &ranges),
             Item::Key(record) if parser.is_split(&record) => {
                 output.write_all(&take(&mut out))?;

@@ -32,6 +32,8 @@ pub struct TypeDescriptor {
     pub(in crate::keyspace) has_labels: bool,
     /// See [`TypeDescriptor::with_nodes`].
     pub(crate) has_nodes: bool,
+    /// See [`TypeDescriptor::with_text`].
+    pub(in crate::keyspace) has_text: bool,
     /// The form in RDB and the decoder of an extension type.
     extension: Option<(RdbForm, LoadFn)>,
 }
@@ -50,7 +52,15 @@ impl TypeDescriptor {
         event_class: NotifyClass,
         digest_tag: u32,
     ) -> Self {
-        Self { name, event_class, digest_tag, has_labels: false, has_nodes: false, extension: None }
+        Self {
+            name,
+            event_class,
+            digest_tag,
+            has_labels: false,
+            has_nodes: false,
+            has_text: false,
+            extension: None,
+        }
     }
 
     /// Describes an extension type whose values are saved with encoding `version`.
@@ -71,6 +81,7 @@ impl TypeDescriptor {
             digest_tag: MODULE_DIGEST_TAG,
             has_labels: false,
             has_nodes: false,
+            has_text: false,
             extension,
         }
     }
@@ -84,6 +95,7 @@ impl TypeDescriptor {
             digest_tag: MODULE_DIGEST_TAG,
             has_labels: false,
             has_nodes: false,
+            has_text: false,
             extension,
         }
     }
@@ -98,6 +110,12 @@ impl TypeDescriptor {
     /// The decoder must call [`ItemReader::offer_nodes`], and allocate for no declared size.
     pub const fn with_nodes(mut self) -> Self {
         self.has_nodes = true;
+        self
+    }
+
+    /// Declares that change feeds report values as their [text](Extension::to_text).
+    pub const fn with_text(mut self) -> Self {
+        self.has_text = true;
         self
     }
 

@@ -25,6 +25,11 @@ pub trait Extension: Value + Sync + DefragmentBox {
         None
     }
 
+    /// Returns the value as text, unless that exceeds `bytes_max`. See [`TypeDescriptor::with_text`].
+    fn to_text(&self, _bytes_max: usize) -> Option<Vec<u8>> {
+        None
+    }
+
     /// Tells the value the name of its key when it is stored, loaded, copied or renamed.
     fn set_key(&mut self, _key: &[u8]) {}
 

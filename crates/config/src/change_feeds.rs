@@ -1,0 +1,269 @@
+//! `change-feed`: which changes are appended to which streams.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use arc_swap::ArcSwap;
+use tsubame_base::glob;
+
+use super::directive::{Cell, Rewrite, Source};
+use super::manual::Syntax;
+use super::memory::{format_memory, parse_memory};
+use super::table::Config;
+
+/// Each write is compared with every feed, and each feed has an outbox.
+const FEEDS_MAX: usize = 16;
+
+const DEFAULT_LEN_MAX: u64 = 1_000_000;
+
+/// Without `maxbytes`, all streams together take at most 1/N of the memory limit.
+const DEFAULT_BYTES_DIVISOR: u64 = 4;
+const DEFAULT_BYTES_MAX: u64 = 1 << 30;
+
+/// A lower `maxbytes` is probably a number without its unit.
+const BYTES_MIN: u64 = 64 << 10;
+
+/// The events that a feed can select.
+const EVENTS: &str = "del expired evicted expire persist rename_from rename_to move_from move_to \
+    copy_to restore sortstore bless unbless \
+    set append setrange incrby incrbyfloat setbit bitconvert pfadd pfcount pfdebug \
+    hset hdel hincrby hincrbyfloat hexpire hpersist hexpired \
+    lpush rpush lpop rpop linsert lset lrem ltrim \
+    sadd srem spop sinterstore sunionstore sdiffstore sexpire spersist sexpired \
+    zadd zincr zrem zremrangebyscore zremrangebyrank zremrangebylex zpopmin zpopmax zunionstore \
+    zinterstore zdiffstore zrangestore georadiusstore geosearchstore xadd xdel xtrim \
+    json.set json.mset json.merge json.del json.clear json.toggle json.strappend json.numincrby \
+    json.nummultby json.numpowby json.arrappend json.arrinsert json.arrpop json.arrtrim \
+    ts.create ts.alter ts.add ts.add:dest ts.incrby ts.decrby ts.del ts.createrule:src \
+    ts.createrule:dest ts.deleterule:src ts.deleterule:dest \
+    arset armset ardel ardelrange arinsert arring arseek vadd vrem vsetattr ft.sugadd ft.sugdel \
+    bf.reserve bf.add bf.madd bf.insert bf.loadchunk cf.reserve cf.add cf.addnx cf.insert \
+    cf.insertnx cf.del cf.compact cf.loadchunk cms.initbydim cms.initbyprob cms.incrby cms.merge \
+    topk.reserve topk.add topk.incrby tdigest.create tdigest.reset tdigest.add tdigest.merge";
+
+/// The definition of one feed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangeFeed {
+    /// The key of the stream.
+    pub stream: String,
+    /// The database of the stream and of the keys.
+    pub db: u16,
+    /// Empty for all keys.
+    patterns: Vec<String>,
+    /// Empty for all events.
+    events: Vec<&'static str>,
+    len_max: u64,
+    bytes_max: Option<u64>,
+}
+
+/// The sizes to which the stream of a feed is trimmed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StreamLimits {
+    /// In entries.
+    pub len: u64,
+    /// The memory of the entries.
+    pub bytes: u64,
+}
+
+/// All feeds.
+#[derive(Debug, Default)]
+pub struct ChangeFeeds {
+    feeds: ArcSwap<Vec<ChangeFeed>>,
+    is_set: AtomicBool,
+}
+
+impl ChangeFeed {
+    /// Returns `true` if `name` is an event that a feed can select.
+    pub fn is_event(name: &str) -> bool {
+        EVENTS.split(' ').any(|known| known == name)
+    }
+
+    /// Returns `true` if the feed covers a key.
+    #[inline]
+    pub fn covers(&self, db: u16, key: &[u8]) -> bool {
+        let matches = |pattern: &String| glob::matches(pattern.as_bytes(), key);
+        self.db == db && (self.patterns.is_empty() || self.patterns.iter().any(matches))
+    }
+
+    /// Returns `true` if the feed reports an event.
+    #[inline]
+    pub fn selects(&self, event: &str) -> bool {
+        self.events.is_empty() || self.events.contains(&event)
+    }
+
+    /// Returns `true` if a key is the stream of this feed.
+    #[inline]
+    pub fn has_stream(&self, db: u16, key: &[u8]) -> bool {
+        self.db == db && self.stream.as_bytes() == key
+    }
+
+    /// Returns the definition without the limits of the stream. The nodes of a cluster must agree
+    /// on it.
+    pub fn selection(&self) -> String {
+        let patterns = String::from_iter(self.patterns.iter().map(|it| format!(" match={it}")));
+        let separator = if self.events.is_empty() { "" } else { " events=" };
+        format!("{} db={}{patterns}{separator}{}", self.stream, self.db, self.events.join(","))
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let mut words = text.split_whitespace();
+        let stream = words.next().filter(|word| !word.contains('='));
+        let stream = stream.ok_or("a feed must start with the key of its stream")?.to_owned();
+        let (patterns, events, len_max) = (Vec::new(), Vec::new(), DEFAULT_LEN_MAX);
+        let mut feed = Self { stream, db: 0, patterns, events, len_max, bytes_max: None };
+        let mut seen = Vec::new();
+        for word in words {
+            let (name, value) = word.split_once('=').unwrap_or((word, ""));
+            let name = name.to_ascii_lowercase();
+            let result = match seen.contains(&name) && name != "match" {
+                true => Err(format!("'{name}' is given twice")),
+                false => feed.set_option(&name, value),
+            };
+            result.map_err(|error| format!("feed '{}': {error}", feed.stream))?;
+            seen.push(name);
+        }
+        // Unlike a glob pattern, the default also covers the empty key.
+        if feed.patterns.iter().any(|pattern| pattern == "*") {
+            feed.patterns.clear();
+        }
+        Ok(feed)
+    }
+
+    fn set_option(&mut self, name: &str, value: &str) -> Result<(), String> {
+        match name {
+            "db" => self.db = value.parse().map_err(|_| "'db' must be a database number")?,
+            "match" if value.is_empty() => return Err("'match' needs a pattern".to_owned()),
+            "match" => self.patterns.push(value.to_owned()),
+            "events" => {
+                for name in value.split(',') {
+                    let event = EVENTS.split(' ').find(|it| it.eq_ignore_ascii_case(name));
+                    self.events.push(event.ok_or_else(|| format!("'{name}' is not an event"))?);
+                }
+            }
+            "maxlen" => {
+                let len = value.parse::<i64>().ok().filter(|len| *len > 0);
+                self.len_max = len.ok_or("'maxlen' must be a positive number of entries")? as u64;
+            }
+            "maxbytes" => {
+                let bytes =
+                    parse_memory(value.as_bytes()).filter(|it| (BYTES_MIN..1 << 60).contains(it));
+                self.bytes_max = Some(bytes.ok_or("'maxbytes' must be a size of at least 64kb")?);
+            }
+            _ => {
+                return Err(format!(
+                    "expected db=, match=, events=, maxlen= or maxbytes= instead of '{name}'; \
+                     semicolons separate feeds"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for ChangeFeed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} maxlen={}", self.selection(), self.len_max)?;
+        self.bytes_max.map_or(Ok(()), |bytes| write!(f, " maxbytes={}", format_memory(bytes)))
+    }
+}
+
+impl ChangeFeeds {
+    /// Returns `true` if any feed is defined.
+    #[inline]
+    pub fn is_set(&self) -> bool {
+        self.is_set.load(Relaxed)
+    }
+
+    /// Returns the feeds in the order of their definition.
+    #[inline]
+    pub fn all(&self) -> impl Deref<Target = Arc<Vec<ChangeFeed>>> + use<> {
+        self.feeds.load()
+    }
+
+    /// Returns why a server with the configuration `server` cannot have these feeds.
+    pub fn problem_for(&self, server: &Config) -> Option<String> {
+        let missing = |feed: &ChangeFeed| {
+            Some(format!("feed '{}': {}", feed.stream, server.missing_database(feed.db)?))
+        };
+        self.all().iter().find_map(missing)
+    }
+
+    fn lines(&self) -> Vec<String> {
+        self.all().iter().map(ChangeFeed::to_string).collect()
+    }
+}
+
+impl Config {
+    /// Checks a client's new value for `change-feed`.
+    ///
+    /// # Errors
+    /// Returns the reason if the value is invalid, or names a database that does not exist.
+    pub fn check_change_feeds(&self, value: &[u8]) -> Result<(), String> {
+        let new = ChangeFeeds::default();
+        new.set(&(), &[value], Source::ConfigSet)?;
+        new.problem_for(self).map_or(Ok(()), Err)
+    }
+
+    /// Returns the limits for the stream of a feed. One that is no longer defined has none.
+    pub fn feed_stream_limits(&self, db: u16, stream: &[u8]) -> StreamLimits {
+        let feeds = self.change_feed.all();
+        let Some(feed) = feeds.iter().find(|feed| feed.has_stream(db, stream)) else {
+            return StreamLimits { len: i64::MAX as u64, bytes: i64::MAX as u64 };
+        };
+        let default_bytes = || {
+            let limits = [self.maxmemory.get(), self.database_limits.get(db).quota];
+            // With tiered storage, the old entries leave memory.
+            let applies = |limit: &u64| *limit > 0 && self.tiered_storage_path.is_empty();
+            let share =
+                |limit: u64| (limit / DEFAULT_BYTES_DIVISOR / feeds.len() as u64).max(BYTES_MIN);
+            limits.into_iter().filter(applies).min().map_or(DEFAULT_BYTES_MAX, share)
+        };
+        StreamLimits { len: feed.len_max, bytes: feed.bytes_max.unwrap_or_else(default_bytes) }
+    }
+}
+
+impl Cell for ChangeFeeds {
+    type Spec = ();
+
+    fn new((): &()) -> Self {
+        Self::default()
+    }
+
+    /// A line of a file adds to the earlier ones. `CONFIG SET` replaces all feeds.
+    fn set(&self, (): &(), words: &[&[u8]], source: Source) -> Result<bool, String> {
+        let (text, old) = (words.join(&b' '), self.feeds.load_full());
+        let is_plain = |it: char| !matches!(it, '"' | '\'') && !it.is_control();
+        let text = str::from_utf8(&text).ok().filter(|text| text.chars().all(is_plain));
+        let text = text.ok_or("a feed must be UTF-8 text without quotes and control characters")?;
+        let adds = source == Source::File && !text.is_empty();
+        let mut new = if adds { (*old).clone() } else { Vec::new() };
+        for part in text.split(';').filter(|part| !part.trim().is_empty()) {
+            let feed = ChangeFeed::parse(part)?;
+            if new.iter().any(|other| other.has_stream(feed.db, feed.stream.as_bytes())) {
+                return Err(format!("feed '{}' is defined twice", feed.stream));
+            }
+            new.push(feed);
+        }
+        if new.len() > FEEDS_MAX {
+            return Err(format!("at most {FEEDS_MAX} feeds can be defined"));
+        }
+        let (has_changed, is_set) = (new != *old, !new.is_empty());
+        self.feeds.store(Arc::new(new));
+        self.is_set.store(is_set, Relaxed);
+        Ok(has_changed)
+    }
+
+    fn show(&self, (): &()) -> Vec<u8> {
+        self.lines().join("; ").into_bytes()
+    }
+
+    fn rewrite(&self, (): &()) -> Rewrite {
+        Rewrite::forced_lines(self.lines())
+    }
+
+    fn syntax((): &()) -> Syntax {
+        Syntax::form("stream option=value ...")
+    }
+}

@@ -1,0 +1,15 @@
+//! The changes that wait for the streams of change feeds. See `docs/internals/change-feeds.md`.
+//!
+//! A change becomes a [`Record`]. A [`Message`] adds it to an [`Outbox`] when its transaction
+//! commits, and another one removes it after its delivery. This module does not know how records are
+//! delivered.
+
+mod message;
+mod outbox;
+mod record;
+
+pub(crate) use message::MESSAGE_PREFIX;
+pub use message::{Action, Message, StreamName};
+pub use outbox::{BATCH_BYTES, Batch, FeedStats, Outbox, Outboxes, SavedRecords};
+pub use record::Record;
+pub(crate) use record::RecordWriter;

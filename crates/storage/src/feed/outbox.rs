@@ -1,0 +1,337 @@
+//! The queues of records that have been committed and not delivered.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+use tsubame_base::sys::{Buffer, TemporaryMemory, allocation_bytes, monotonic_ms};
+
+use super::message::{Action, Message, StreamName};
+use super::record::Record;
+
+/// Changes are dropped while their outbox has this much memory. Writers wait from half of it on.
+const BYTES_MAX: usize = 64 << 20;
+
+/// Writers do not wait for an outbox that has delivered nothing for this long.
+const STALL_MS: u64 = 1000;
+
+/// A batch ends with the record that makes it reach this much memory.
+pub const BATCH_BYTES: usize = 512 << 10;
+
+/// The outboxes of a server.
+#[derive(Debug, Default)]
+pub struct Outboxes {
+    state: Mutex<State>,
+    /// The memory of the fullest outbox.
+    largest_bytes: AtomicUsize,
+    has_backpressure: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    outboxes: Vec<Outbox>,
+    /// The delivery task has been started, and has not ended.
+    has_task: bool,
+}
+
+/// The records for one stream, and the state of their delivery.
+#[derive(Debug)]
+pub struct Outbox {
+    pub stream: StreamName,
+    /// Each with the log offset that must be durable before another node may see it.
+    records: VecDeque<(Arc<[u8]>, u64)>,
+    bytes: usize,
+    /// Changes when records are removed, which makes an earlier [`Batch`] stale.
+    generation: u64,
+    /// The monotonic time of the last removal, or since which the outbox has records.
+    progress_ms: u64,
+    /// The records are being sent to another node, so the delivery task leaves them alone.
+    pub has_sender: bool,
+    /// The delivery task leaves the records alone until the next cron tick.
+    pub is_postponed: bool,
+    /// Why the last delivery has failed.
+    pub error: Option<String>,
+    pub stats: FeedStats,
+    memory: TemporaryMemory,
+}
+
+/// The statistics of one feed on one node. All but the first concern a stream on this node.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct FeedStats {
+    /// The changes that have not fit in the outbox.
+    pub dropped: u64,
+    pub appended: u64,
+    pub trimmed: u64,
+    /// The trimmed entries that some consumer group had not read.
+    pub trimmed_unread: u64,
+    pub length: u64,
+    /// The entries that the slowest consumer group has not read, and about their greatest age.
+    pub lag: u64,
+    pub lag_ms: u64,
+    /// The bytes that may be appended before the stream is measured again.
+    pub unmeasured_bytes: u64,
+}
+
+/// The oldest records of an outbox. It is not empty.
+#[derive(Debug)]
+pub struct Batch {
+    records: Vec<Arc<[u8]>>,
+    generation: u64,
+}
+
+/// A copy of some records of each outbox.
+#[derive(Debug, Default, Clone)]
+pub struct SavedRecords(Vec<(StreamName, Vec<Arc<[u8]>>)>);
+
+impl Outboxes {
+    /// Returns `true` if an outbox can take `bytes` more.
+    #[inline]
+    pub(crate) fn has_room(&self, db: u16, stream: &[u8], bytes: usize) -> bool {
+        self.largest_bytes.load(Relaxed) + bytes <= BYTES_MAX
+            || self.with(db, stream, |outbox| outbox.bytes) + bytes <= BYTES_MAX
+    }
+
+    /// Returns `true` if the writers of [some feed](Outbox::delays_writers) must wait.
+    #[inline]
+    pub fn has_backpressure(&self) -> bool {
+        self.has_backpressure.load(Relaxed)
+    }
+
+    /// Calls `f` with the outbox of a stream, which is created if necessary.
+    pub fn with<R>(&self, db: u16, stream: &[u8], f: impl FnOnce(&mut Outbox) -> R) -> R {
+        f(self.state.lock().outbox(db, stream))
+    }
+
+    /// Calls `f` with all outboxes.
+    pub fn with_all<R>(&self, f: impl FnOnce(&[Outbox]) -> R) -> R {
+        f(&self.state.lock().outboxes)
+    }
+
+    /// Applies the messages of a commit. `append` adds them to the log and returns its end, so that
+    /// the queues have the order of the log. Returns `true` if the caller must start the delivery
+    /// task.
+    pub fn commit<'a>(
+        &self,
+        messages: impl Iterator<Item = &'a [u8]>,
+        append: impl FnOnce() -> u64,
+    ) -> bool {
+        let mut state = self.state.lock();
+        self.apply(&mut state, messages, append());
+        state.claim_task()
+    }
+
+    /// Applies messages from a primary or from a file. Invalid ones are ignored.
+    pub fn replay<'a>(&self, messages: impl Iterator<Item = &'a [u8]>) {
+        self.apply(&mut self.state.lock(), messages, 0);
+    }
+
+    /// Replaces all records with those that the messages of a snapshot add.
+    pub fn replace<'a>(&self, messages: impl Iterator<Item = &'a [u8]>) {
+        let mut state = self.state.lock();
+        state.outboxes.iter_mut().for_each(|outbox| outbox.remove_first(outbox.records.len()));
+        self.apply(&mut state, messages, 0);
+    }
+
+    /// Returns the markers, and the records of the slots that `is_wanted` accepts.
+    pub fn save(&self, is_wanted: impl Fn(u16) -> bool) -> SavedRecords {
+        let save = |outbox: &Outbox| {
+            let records = outbox.records.iter().map(|(record, _)| record);
+            let wanted = records.filter(|record| Record(record).slot().is_none_or(&is_wanted));
+            Some((outbox.stream.clone(), Vec::from_iter(wanted.cloned())))
+                .filter(|(_, records)| !records.is_empty())
+        };
+        SavedRecords(self.state.lock().outboxes.iter().filter_map(save).collect())
+    }
+
+    /// Returns the streams that the delivery task must serve. If there are none, the task has ended.
+    pub fn due_streams(&self) -> Vec<StreamName> {
+        let mut state = self.state.lock();
+        let due = state.outboxes.iter().filter(|outbox| outbox.is_due());
+        let due = Vec::from_iter(due.map(|outbox| outbox.stream.clone()));
+        state.has_task = !due.is_empty();
+        due
+    }
+
+    /// Lets postponed deliveries continue, and forgets the empty outboxes that `is_defined` rejects.
+    /// Returns `true` if the caller must start the delivery task.
+    pub fn tick(&self, is_defined: impl Fn(&StreamName) -> bool) -> bool {
+        let mut state = self.state.lock();
+        state.outboxes.retain(|it| !it.is_empty() || it.has_sender || is_defined(&it.stream));
+        state.outboxes.iter_mut().for_each(|outbox| outbox.is_postponed = false);
+        self.publish(&mut state);
+        state.claim_task()
+    }
+
+    pub fn reset_stats(&self) {
+        self.state.lock().outboxes.iter_mut().for_each(|it| it.stats = FeedStats::default());
+    }
+
+    fn apply<'a>(&self, state: &mut State, messages: impl Iterator<Item = &'a [u8]>, offset: u64) {
+        for Message { db, stream, action } in messages.filter_map(Message::parse) {
+            state.outbox(db, stream).apply(action, offset);
+        }
+        self.publish(state);
+    }
+
+    /// Updates what can be read without the lock.
+    fn publish(&self, state: &mut State) {
+        for Outbox { records, bytes, memory, .. } in &state.outboxes {
+            memory.set(bytes + records.capacity() * size_of::<(Arc<[u8]>, u64)>());
+        }
+        // Workers read these for each write, so they change as rarely as possible.
+        let largest = state.outboxes.iter().map(|outbox| outbox.bytes).max().unwrap_or(0);
+        let largest = largest.max(BYTES_MAX / 16);
+        if self.largest_bytes.load(Relaxed) != largest {
+            self.largest_bytes.store(largest, Relaxed);
+        }
+        let has_backpressure = state.outboxes.iter().any(Outbox::delays_writers);
+        if self.has_backpressure() != has_backpressure {
+            self.has_backpressure.store(has_backpressure, Relaxed);
+        }
+    }
+}
+
+impl State {
+    fn outbox(&mut self, db: u16, stream: &[u8]) -> &mut Outbox {
+        let is_match = |it: &Outbox| it.stream.db == db && *it.stream.key == *stream;
+        let at = self.outboxes.iter().position(is_match).unwrap_or_else(|| {
+            self.outboxes.push(Outbox::new(StreamName { db, key: stream.into() }));
+            self.outboxes.len() - 1
+        });
+        &mut self.outboxes[at]
+    }
+
+    fn claim_task(&mut self) -> bool {
+        self.outboxes.iter().any(Outbox::is_due) && !std::mem::replace(&mut self.has_task, true)
+    }
+}
+
+impl Outbox {
+    fn new(stream: StreamName) -> Self {
+        Self {
+            stream,
+            records: VecDeque::new(),
+            bytes: 0,
+            generation: 0,
+            progress_ms: 0,
+            has_sender: false,
+            is_postponed: false,
+            error: None,
+            stats: FeedStats::default(),
+            memory: TemporaryMemory::default(),
+        }
+    }
+
+    /// Returns the number of records.
+    pub fn len(&self) -> usize {
+        self.records.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
+    /// Returns the memory of the records.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn oldest(&self) -> Option<Record<'_>> {
+        self.records.front().map(|(record, _)| Record(record))
+    }
+
+    /// Returns `true` if delivery is working, but slower than the writers.
+    pub fn delays_writers(&self) -> bool {
+        self.bytes > BYTES_MAX / 2 && monotonic_ms() < self.progress_ms + STALL_MS
+    }
+
+    /// Returns the oldest records whose changes are in the log before `offset`, if there are any.
+    pub fn batch(&self, offset: u64) -> Option<Batch> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for (record, end) in &self.records {
+            if bytes >= BATCH_BYTES || *end > offset {
+                break;
+            }
+            bytes += memory_of(record);
+            records.push(record.clone());
+        }
+        (!records.is_empty()).then_some(Batch { records, generation: self.generation })
+    }
+
+    /// Returns the action that removes a batch, unless it is no longer the start of the queue.
+    pub fn removal<'a>(&self, batch: &'a Batch) -> Option<Action<'a>> {
+        let last = batch.records().last().filter(|_| batch.generation == self.generation);
+        last.map(|record| Action::Remove(record.id()))
+    }
+
+    fn is_due(&self) -> bool {
+        !self.is_empty() && !self.has_sender && !self.is_postponed
+    }
+
+    fn apply(&mut self, action: Action<'_>, offset: u64) {
+        match action {
+            Action::Add(record) if record.is_gap() && self.ends_with_unsent_gap() => {}
+            Action::Add(record) => {
+                if self.is_empty() {
+                    self.progress_ms = monotonic_ms();
+                }
+                self.bytes += memory_of(record.0);
+                self.records.push_back((record.0.into(), offset));
+            }
+            Action::Remove(id) => {
+                let last = self.records.iter().position(|(record, _)| Record(record).id() == id);
+                last.into_iter().for_each(|last| self.remove_first(last + 1));
+            }
+            Action::Discard(slots) => {
+                let has = |slot| slots.binary_search_by_key(&slot, |it| u16::from_le_bytes(*it));
+                self.records.retain(|(it, _)| Record(it).slot().is_none_or(|it| has(it).is_err()));
+                self.bytes = self.records.iter().map(|(record, _)| memory_of(record)).sum();
+                self.generation += 1;
+            }
+        }
+    }
+
+    /// Returns `true` if the last record is a gap that no batch can have included. It then stands for
+    /// further drops too.
+    fn ends_with_unsent_gap(&self) -> bool {
+        self.records.back().is_some_and(|(last, _)| {
+            Record(last).is_gap() && self.bytes - memory_of(last) >= BATCH_BYTES
+        })
+    }
+
+    fn remove_first(&mut self, count: usize) {
+        self.bytes -= self.records.drain(..count).map(|(it, _)| memory_of(&it)).sum::<usize>();
+        self.records.shrink_if_sparse();
+        (self.generation, self.progress_ms) = (self.generation + 1, monotonic_ms());
+    }
+}
+
+impl Batch {
+    pub fn records(&self) -> impl ExactSizeIterator<Item = Record<'_>> + Clone {
+        self.records.iter().map(|record| Record(record))
+    }
+}
+
+impl SavedRecords {
+    /// Returns the streams that have any.
+    pub fn streams(&self) -> impl Iterator<Item = &StreamName> {
+        self.0.iter().map(|(stream, _)| stream)
+    }
+
+    /// Returns the encoded messages that add the records.
+    pub fn messages(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.0.iter().flat_map(|(stream, records)| {
+            records.iter().map(|record| {
+                let mut out = Vec::new();
+                stream.message(Action::Add(Record(record))).write(&mut out);
+                out
+            })
+        })
+    }
+}
+
+/// Returns the size of the allocation of a record, which has two reference counts.
+fn memory_of(record: &[u8]) -> usize {
+    allocation_bytes(record.len() + 2 * size_of::<usize>())
+}

@@ -1,0 +1,44 @@
+//! The feeds section of INFO: the outbox and the stream of each change feed.
+
+use tsubame_storage::feed::{FeedStats, Outbox};
+
+use super::InfoWriter;
+
+/// Has a line for each feed that is defined or has undelivered records.
+pub(super) fn feeds(out: &mut InfoWriter<'_>) {
+    out.section("Feeds");
+    let (outboxes, now_ms) = (&out.server.engine.store.outboxes, out.now_ms);
+    let feeds = out.server.config.change_feed.all();
+    feeds.iter().for_each(|feed| outboxes.with(feed.db, feed.stream.as_bytes(), |_| ()));
+    let describe = |outbox: &Outbox| {
+        let FeedStats { dropped, appended, trimmed, trimmed_unread, length, lag, lag_ms, .. } =
+            outbox.stats;
+        let (stream, error) = (&outbox.stream, outbox.error.clone().filter(|_| !outbox.is_empty()));
+        let status = match feeds.iter().any(|feed| feed.has_stream(stream.db, &stream.key)) {
+            _ if error.is_some() => "failing",
+            true => "ok",
+            false => "undefined",
+        };
+        let line = format!(
+            "db={},pending={},pending_bytes={},pending_age_ms={},dropped={dropped},\
+             appended={appended},trimmed={trimmed},trimmed_unread={trimmed_unread},length={length},\
+             lag={lag},lag_ms={lag_ms},status={status},stream={}",
+            stream.db,
+            outbox.len(),
+            outbox.bytes(),
+            outbox.oldest().map_or(0, |record| now_ms.saturating_sub(record.time_ms())),
+            one_line(&String::from_utf8_lossy(&stream.key)),
+        );
+        (line, error)
+    };
+    let lines = outboxes.with_all(|outboxes| Vec::from_iter(outboxes.iter().map(describe)));
+    for (index, (line, error)) in lines.into_iter().enumerate() {
+        out.field(format!("feed_{index}"), line);
+        error.into_iter().for_each(|it| out.field(format!("feed_{index}_error"), one_line(&it)));
+    }
+}
+
+/// Clients split the value of a field at commas and equals signs.
+fn one_line(text: &str) -> String {
+    text.replace(|it: char| it.is_control() || matches!(it, ',' | '='), "_")
+}

@@ -1,0 +1,56 @@
+//! XADD-RECORDS, with which another node of a cluster delivers a change feed.
+
+use tsubame_base::protocol::Args;
+use tsubame_config::StreamLimits;
+use tsubame_storage::feed::Record;
+
+use crate::commands::{
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
+    Run, int_arg,
+};
+use crate::feed::{APPEND_COMMAND, REPLICATED_REPLY, append};
+
+/// It is not refused above `maxmemory`: the records exist already, and the stream is trimmed.
+static XADD_RECORDS: CommandSpec = CommandSpec {
+    name: APPEND_COMMAND,
+    summary: "Internal command that appends the records of a change feed to its stream.",
+    since: "9.1.0",
+    complexity: "O(N) where N is the size of the records",
+    group: Group::Server,
+    arity: Arity::Exactly(5),
+    flags: Flags::WRITE.union(Flags::ADMIN).union(Flags::NOSCRIPT).union(Flags::NO_MULTI),
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
+    args: &[
+        Arg::key("key"),
+        Arg::integer("maxlen"),
+        Arg::integer("maxbytes"),
+        Arg::string("records"),
+    ],
+    acl: Acl::DANGEROUS,
+    is_system: true,
+    run: Run::OnShard(xadd_records),
+    ..CommandSpec::DEFAULT
+};
+
+fn xadd_records(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let limit = |at| {
+        u64::try_from(int_arg(args, at)?).ok().filter(|it| *it > 0).ok_or(CommandError::OutOfRange)
+    };
+    let limits = StreamLimits { len: limit(2)?, bytes: limit(3)? };
+    let records = Record::parse_list(args.at(4)).ok_or(CommandError::err("invalid records"))?;
+    let mut end = cx.client.write_offset;
+    if !records.is_empty() {
+        let (key, loader) = (cx.ks.key(args.at(1)), &mut cx.node_loader());
+        append(cx.server, &mut cx.ks, &key, records.iter().copied(), limits, loader)?;
+        end = u64::MAX;
+    }
+    // With strong consistency, the reply itself waits for the commit.
+    let timeout_ms = cx.server.config.node_timeout_ms();
+    let must_wait = cx.server.strong().is_none()
+        && cx.server.replication.has_live_replica_behind(end, timeout_ms);
+    cx.ks.effects.needs_acks |= must_wait && !records.is_empty();
+    cx.reply.bulk_str(if must_wait { "pending" } else { REPLICATED_REPLY });
+    Ok(())
+}
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&XADD_RECORDS];

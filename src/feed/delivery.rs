@@ -1,0 +1,155 @@
+//! The task that empties the outboxes, and its part of the cron.
+
+use tsubame_base::shard::ShardSet;
+use tsubame_storage::feed::{Batch, StreamName};
+use tsubame_storage::keyspace::{Key, key_slot};
+use tsubame_types::node_tiering::{NodeLoader, ReadMode};
+
+use super::{sender, stream};
+use crate::dispatch::{BackgroundWriter, Executor, Task, TaskProgress};
+use crate::server::Server;
+use crate::server::command::{CommandResult, Stop};
+use crate::session::Message;
+
+/// The task starts no further batch after this time. It must keep up with a whole round of writes.
+const SLICE_US: u64 = 1000;
+
+/// Where the records for a stream can go now.
+pub(super) enum Route {
+    Local,
+    /// The client address of the primary that has the stream.
+    Remote(String, u16),
+    /// This server may not write, or the slot of the stream is changing its owner.
+    Later,
+    NoOwner,
+}
+
+/// Returns the task that delivers records until none is due. [`Outboxes`] decides when to start it, so
+/// that only one runs at a time.
+///
+/// [`Outboxes`]: tsubame_storage::feed::Outboxes
+pub fn delivery_task() -> Task {
+    Task::sliced(|executor| {
+        let start = executor.ticks();
+        loop {
+            let streams = executor.store().outboxes.due_streams();
+            if streams.is_empty() {
+                return TaskProgress::Done;
+            } else if executor.micros(executor.ticks().wrapping_sub(start)) >= SLICE_US {
+                return TaskProgress::More;
+            }
+            // A stream that is locked must not hold up the others.
+            let results = streams.iter().map(|stream| deliver(executor, stream));
+            if let Err(stop) = results.fold(Ok(()), Result::and) {
+                return TaskProgress::Stopped(stop);
+            }
+        }
+    })
+}
+
+/// Retries postponed deliveries, and looks after the streams on this node. Runs on one worker.
+pub fn cron(executor: &mut Executor) {
+    let server = executor.server.clone();
+    let feeds = server.config.change_feed.all().clone();
+    let is_defined = |it: &StreamName| feeds.iter().any(|feed| feed.has_stream(it.db, &it.key));
+    if server.engine.store.outboxes.tick(is_defined) {
+        server.post(executor.worker_id, Message::DeliverChanges);
+    }
+    if feeds.is_empty() || !executor.enter_batch() {
+        return;
+    }
+    for feed in feeds.iter().filter(|feed| feed.db < server.engine.store.databases()) {
+        let key = Key::new(feed.stream.as_bytes());
+        if executor.spin_latch(key.slot) {
+            let may_write = matches!(route(executor, key.bytes), Route::Local);
+            stream::inspect(&mut executor.keyspace(feed.db), &key, may_write);
+            executor.effects.log.end_transaction();
+        }
+        executor.commit();
+    }
+    executor.leave_batch();
+}
+
+/// The result holds for the rest of the current batch.
+pub(super) fn route(executor: &Executor, stream: &[u8]) -> Route {
+    let (server, slot) = (&executor.server, key_slot(stream));
+    if !executor.may_write(BackgroundWriter::FeedDelivery) {
+        return Route::Later;
+    }
+    let Some(map) = server.sharding().map(|cluster| cluster.map()) else { return Route::Local };
+    if map.is_owned_by_my_shard(slot) {
+        return if executor.store().is_slot_hidden(slot) { Route::Later } else { Route::Local };
+    }
+    let address =
+        map.owner(slot).and_then(|id| map.address_of(id, server.config.tls_replication.get()));
+    address.map_or(Route::NoOwner, |(host, port)| Route::Remote(host, port))
+}
+
+/// Logs that a batch has been delivered. The removal takes effect at the commit.
+pub(super) fn remove(executor: &mut Executor, stream: &StreamName, batch: &Batch) {
+    let (removal, error) = executor
+        .store()
+        .outboxes
+        .with(stream.db, &stream.key, |outbox| (outbox.removal(batch), outbox.error.take()));
+    if error.is_some() {
+        tracing::info!("The change feed {stream} is being delivered again");
+    }
+    if let Some(removal) = removal {
+        executor.effects.log.push_feed_message(stream.message(removal));
+    }
+}
+
+/// Like [`remove`], as a transaction of its own.
+pub(super) fn commit_removal(
+    executor: &mut Executor,
+    stream: &StreamName,
+    batch: &Batch,
+) -> Result<(), Stop> {
+    executor.with_shards(&ShardSet::EMPTY, |executor| remove(executor, stream, batch))
+}
+
+/// Leaves the records for the next cron tick, because of an `error` if there is one.
+pub(super) fn postpone(server: &Server, stream: &StreamName, error: Option<String>) {
+    let is_first_error = server.engine.store.outboxes.with(stream.db, &stream.key, |outbox| {
+        (outbox.is_postponed, outbox.has_sender) = (true, false);
+        error.clone().is_some_and(|error| outbox.error.replace(error).is_none())
+    });
+    if let Some(error) = error.filter(|_| is_first_error) {
+        tracing::warn!("Failed to deliver the change feed {stream}, and retrying: {error}");
+    }
+}
+
+/// Appends one batch to a local stream, or starts the sender for a remote one.
+fn deliver(executor: &mut Executor, stream: &StreamName) -> Result<(), Stop> {
+    let (server, key) = (executor.server.clone(), Key::new(&stream.key));
+    match route(executor, key.bytes) {
+        Route::Local => executor.with_key(&key, |executor| {
+            // Latching may have taken the barrier, and with it ended the batch for a moment.
+            if let Route::Local = route(executor, key.bytes)
+                && let Err(error) = append_batch(executor, stream, &key)
+            {
+                postpone(&server, stream, Some(error.to_string()));
+            }
+        })?,
+        Route::Remote(..) | Route::NoOwner => sender::start(&server, stream),
+        Route::Later => postpone(&server, stream, None),
+    }
+    Ok(())
+}
+
+fn append_batch(executor: &mut Executor, stream: &StreamName, key: &Key<'_>) -> CommandResult {
+    let server = executor.server.clone();
+    // The entries follow their changes in the same log, so those need not be durable yet.
+    let batch = server.engine.store.outboxes.with(stream.db, key.bytes, |it| it.batch(u64::MAX));
+    let Some(batch) = batch else { return Ok(()) };
+    let ks = &mut executor.keyspace(stream.db);
+    // Only a stream that has been idle can need a read.
+    if ks.is_cold(key.id()) {
+        ks.load_values(false, |visit| visit(key.bytes))?;
+    }
+    let limits = server.config.feed_stream_limits(stream.db, key.bytes);
+    let loader = &mut NodeLoader::unlimited(ReadMode::OnWorker);
+    stream::append(&server, ks, key, batch.records(), limits, loader)?;
+    remove(executor, stream, &batch);
+    Ok(())
+}

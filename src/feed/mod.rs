@@ -1,0 +1,12 @@
+//! Delivers the records of change feeds from their outboxes to their streams.
+//!
+//! The keyspace captures the changes; see [`tsubame_storage::feed`] and
+//! `docs/internals/change-feeds.md`. This module does not know what a record says.
+
+mod delivery;
+mod sender;
+mod stream;
+
+pub use delivery::{cron, delivery_task};
+pub use sender::{APPEND_COMMAND, REPLICATED_REPLY};
+pub use stream::append;

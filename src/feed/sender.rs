@@ -1,0 +1,108 @@
+//! Sends the records of an outbox to the node that has the stream, one batch at a time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tsubame_base::protocol::OwnedArgs;
+use tsubame_storage::feed::{Batch, Record, StreamName};
+
+use super::delivery::{Route, commit_removal, postpone, route};
+use crate::dispatch::{Executor, on_worker};
+use crate::migration::{Migration, ask_and_poll};
+use crate::persistence::reply_release_offset;
+use crate::server::Server;
+use crate::server::command::{CommandResult, Stop};
+
+/// The internal command `XADD-RECORDS key maxlen maxbytes records`.
+pub const APPEND_COMMAND: &str = "xadd-records";
+
+/// Its reply once the replicas have all entries that the connection has added. Until then, the
+/// sender repeats the command without records.
+pub const REPLICATED_REPLY: &str = "replicated";
+
+/// How often a sender checks whether changes have become durable, or a pause has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+enum Step {
+    Send(Batch, (String, u16)),
+    /// Holds the batch that has been delivered, if it is not removed yet.
+    Wait(Option<Batch>),
+    End,
+}
+
+/// Starts a sender, which runs until the outbox is empty or a delivery fails.
+pub(super) fn start(server: &Arc<Server>, stream: &StreamName) {
+    server.engine.store.outboxes.with(stream.db, &stream.key, |outbox| outbox.has_sender = true);
+    if !Migration::of(server).spawn(run(server.clone(), stream.clone())) {
+        postpone(server, stream, Some("the migration thread is not running".to_owned()));
+    }
+}
+
+async fn run(server: Arc<Server>, stream: StreamName) {
+    let mut delivered = None;
+    loop {
+        let name = stream.clone();
+        let step = on_worker(&server, move |executor| next_step(executor, &name, &mut delivered));
+        delivered = match step.await {
+            Some(Step::Send(batch, address)) => match send(&server, &stream, &batch, address).await
+            {
+                Ok(()) => Some(batch),
+                Err(error) => return postpone(&server, &stream, Some(error.to_string())),
+            },
+            Some(Step::Wait(delivered)) => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                delivered
+            }
+            Some(Step::End) | None => return,
+        };
+    }
+}
+
+/// Removes the batch that has been `delivered`, and takes the next one. This runs on a worker, where
+/// the role of the server cannot change.
+fn next_step(
+    executor: &mut Executor,
+    stream: &StreamName,
+    delivered: &mut Option<Batch>,
+) -> Result<Step, Stop> {
+    let server = executor.server.clone();
+    let route = route(executor, &stream.key);
+    if let Some(batch) = delivered.as_ref().filter(|_| !server.replication.is_replica()) {
+        if let Route::Later = route {
+            return Ok(Step::Wait(delivered.take()));
+        }
+        commit_removal(executor, stream, batch)?;
+    }
+    let Route::Remote(host, port) = route else {
+        let error =
+            matches!(route, Route::NoOwner).then_some("no node serves the slot of the stream");
+        postpone(&server, stream, error.map(str::to_owned));
+        return Ok(Step::End);
+    };
+    // Without a log, offsets mean nothing.
+    let offset =
+        if server.engine.oplog.is_enabled() { reply_release_offset(&server) } else { u64::MAX };
+    Ok(server.engine.store.outboxes.with(stream.db, &stream.key, |outbox| {
+        outbox.has_sender = !outbox.is_empty();
+        match outbox.batch(offset) {
+            Some(batch) => Step::Send(batch, (host, port)),
+            None if outbox.has_sender => Step::Wait(None),
+            None => Step::End,
+        }
+    }))
+}
+
+async fn send(
+    server: &Server,
+    stream: &StreamName,
+    batch: &Batch,
+    address: (String, u16),
+) -> CommandResult {
+    let limits = server.config.feed_stream_limits(stream.db, &stream.key);
+    let [len, bytes] = [limits.len, limits.bytes].map(|limit| limit.to_string());
+    let [command, poll] = [Record::write_list(batch.records()), Vec::new()].map(|records| {
+        let name = APPEND_COMMAND.as_bytes();
+        OwnedArgs::from_slices([name, &stream.key, len.as_bytes(), bytes.as_bytes(), &records])
+    });
+    ask_and_poll(server, address, stream.db, &command, (&poll, REPLICATED_REPLY)).await
+}
