@@ -18,6 +18,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 #[path = "it/support/mod.rs"]
 mod support;
 
+use support::feed::Auditor;
 use support::{AS_VALKEY, DEMOTE_ALL, Server, TEST_TIMEOUT};
 use tsubame::commands::value_types;
 
@@ -227,6 +228,23 @@ fn check_recorded(file: &str) {
         }
     }
     std::fs::write(&path, output).unwrap();
+}
+
+/// The transcripts have the commands of every type, including those without a keyspace event.
+#[test]
+fn change_feed_reports_every_change() {
+    let files = "array bitmap-later hash json modules-later overwrites probabilistic redis-later \
+                 set-ttl sorted-set-later time-series valkey-later vector-set";
+    for file in files.split(' ') {
+        let path = format!("{}/tests/transcripts/{file}.txt", env!("CARGO_MANIFEST_DIR"));
+        let server = Server::start(Auditor::OPTIONS);
+        let (mut client, mut auditor) = (server.client(), Auditor::new(&server));
+        for Exchange { command, .. } in parse_transcript(&std::fs::read_to_string(path).unwrap()) {
+            client.call(&split_args(command.trim_start_matches(['=', '~'])));
+            auditor.check(&format!("{file}: {command}"), !command.starts_with('X'));
+        }
+        assert!(auditor.entry_count > 0, "{file}");
+    }
 }
 
 #[test]

@@ -4,10 +4,25 @@
 
 use libfuzzer_sys::fuzz_target;
 use tsubame_fuzz::aof::{decode, read};
+use tsubame_storage::feed::{Action, Message, Record};
 use tsubame_storage::oplog::LogFormat;
 
 fuzz_target!(|input: (u16, &[u8])| {
     let (cut, log) = (usize::from(input.0), input.1);
+    // The parts of a change feed's message are read without further checks.
+    if let Some(Message { action: Action::Add(record), .. }) = Message::parse(log) {
+        assert_eq!(
+            Record::parse_list(&Record::write_list([record].into_iter())),
+            Some(vec![record])
+        );
+    }
+    for record in Record::parse_list(log).into_iter().flatten() {
+        assert!(
+            record.fields().count() >= 3,
+            "{:?}",
+            (record.slot(), record.id(), record.time_ms())
+        );
+    }
     for format in [LogFormat::File, LogFormat::Stream, LogFormat::Migration] {
         let whole = decode(log, format, usize::MAX, usize::MAX);
         assert!(whole.items.is_sorted_by(|a, b| a.0 < b.0));

@@ -59,6 +59,7 @@ static FILES: &[File] = files! {
     "/consistency.js" "text/javascript" "consistency.js",
     "/console.js" "text/javascript" "console.js",
     "/databases.js" "text/javascript" "databases.js",
+    "/feeds.js" "text/javascript" "feeds.js",
     "/dom.js" "text/javascript" "dom.js",
     "/edit.js" "text/javascript" "edit.js",
     "/escapes.js" "text/javascript" "escapes.js",

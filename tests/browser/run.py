@@ -141,6 +141,23 @@ class Tests(BrowsingTests, ClusterTests, EditingTests, GroupTests):
             redis("CONFIG", "SET", "database-limits", "")
             expect(table).to_have_count(0)
 
+    def test_change_feeds_show_their_lag_and_errors(self):
+        with server(self.binary, "--change-feed", "gone maxlen=5") as (port, address), self.page(address, viewport=PHONE) as page:
+            redis, table = Redis(port), page.get_by_role("region", name="Change feeds")
+            cells = table.get_by_role("row").nth(1).get_by_role("cell")
+            redis("XGROUP", "CREATE", "gone", "billing", "$", "MKSTREAM")
+            for number in range(8):
+                redis("SET", number, "value")
+            expect(cells).to_have_text(["gone", "0", "ok", "0", "0", "5", "5", re.compile(r"\d.*s"), "3"])
+            assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
+            redis("SET", "gone", "not a stream")
+            redis("DEL", 0)
+            expect(cells.nth(2)).to_contain_text("WRONGTYPE")
+            expect(cells.nth(3)).to_have_text("1")
+            redis("DEL", "gone")
+            redis("CONFIG", "SET", "change-feed", "")
+            expect(table).to_have_count(0)
+
     def test_every_type_can_be_read(self):
         shown = {
             "greeting": "Grüße, 燕",

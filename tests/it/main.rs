@@ -10,6 +10,7 @@ mod docs;
 mod exactness;
 mod execution;
 mod faults;
+mod feed;
 mod group;
 mod memory;
 mod migration;

@@ -2,6 +2,7 @@
 //!
 //! See the [streams guide](crate::guide::streams) for an example.
 
+mod change;
 mod consumer;
 mod entry;
 mod id;
@@ -10,6 +11,7 @@ mod pending;
 mod reader;
 mod trim;
 
+pub use change::{Change, ChangeValue, FeedEntry};
 pub use consumer::{Consumer, ConsumerBuilder, ConsumerEvent, Delivery, Origin};
 pub use entry::Entry;
 pub use id::{ParseStreamIdError, StreamId};

@@ -1,13 +1,13 @@
 //! The typed replies and options of the stream commands.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use tsubame_client::streams::{Entry, StreamId, Trim};
-use tsubame_client::{Client, commands};
+use tsubame_client::streams::{ChangeValue, Entry, FeedEntry, StreamId, Trim};
+use tsubame_client::{Client, Slot, commands};
 
 use crate::on_both_servers;
-use crate::support::{MAX_WAIT, Server};
+use crate::support::{MAX_WAIT, Server, tsubame, wait_until};
 
 on_both_servers! {
     entries_are_added_read_and_trimmed,
@@ -63,6 +63,48 @@ async fn entries_are_added_read_and_trimmed(binary: &Path) {
     assert_eq!(add("missing").with(&client).await.unwrap(), None);
     assert_eq!(add("x").with(&client).await.unwrap(), Some(id(10)));
     assert_eq!(ids(&client.xrange("x", "-", "+").await.unwrap()), [8, 9, 10]);
+}
+
+#[tokio::test]
+async fn entries_of_a_change_feed_are_typed() {
+    let Some(binary) = tsubame() else { return };
+    let server = Server::start(&binary, &["--change-feed", "feed"]);
+    let client = Client::builder().seed(&server.addr()).unwrap().connect().await.unwrap();
+    let lines = "FLUSHALL, SET s text PXAT 9000000000000, HSET h a 1, JSON.SET j $ [1], RPUSH l a, \
+                 RENAME l m, DEL s";
+    for (name, args) in lines.split(", ").map(|it| it.split_once(' ').unwrap_or((it, "SYNC"))) {
+        args.split(' ').fold(client.cmd(name), |command, arg| command.arg(arg)).await.unwrap();
+    }
+    wait_until("all entries exist", async || client.xlen("feed").await.unwrap() == 8).await;
+    let entries = client.xrange("feed", "-", "+").await.unwrap();
+    let mut entries = entries.iter().map(|entry| FeedEntry::try_from(entry).unwrap());
+    assert!(matches!(entries.next(), Some(FeedEntry::Flush { slots: None, .. })));
+    let expires = Some(UNIX_EPOCH + Duration::from_secs(9_000_000_000));
+    for expected in [
+        ("set", "s", expires, ChangeValue::String("text".into()), false),
+        ("hset", "h", None, ChangeValue::Hash(vec![("a".into(), "1".into())]), false),
+        ("json.set", "j", None, ChangeValue::Json("[1]".into()), false),
+        ("rpush", "l", None, ChangeValue::Omitted("type".into()), false),
+        ("rename_from", "l", None, ChangeValue::None, true),
+        ("rename_to", "m", None, ChangeValue::Omitted("type".into()), false),
+        ("del", "s", expires, ChangeValue::String("text".into()), true),
+    ] {
+        let Some(FeedEntry::Change(it)) = entries.next() else { panic!("{expected:?}") };
+        let key = str::from_utf8(&it.key).unwrap();
+        assert_eq!((&*it.event, key, it.expires, it.value.clone(), it.removes_key()), expected);
+        assert!(it.time.elapsed().unwrap() < MAX_WAIT);
+    }
+
+    let entry = |fields: &[(&'static str, &'static str)]| {
+        let fields = fields.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+        FeedEntry::try_from(&Entry { id: id(1), fields })
+    };
+    let flush = entry(&[("id", "1"), ("event", "flush"), ("slots", "0-5 9")]).unwrap();
+    let ranges = [(0, 5), (9, 9)].map(|(a, b)| (Slot::new(a).unwrap(), Slot::new(b).unwrap()));
+    assert_eq!(flush, FeedEntry::Flush { id: "1".into(), slots: Some(ranges.into()) });
+    let gap = entry(&[("id", "1"), ("event", "gap"), ("reason", "overflow")]).unwrap();
+    assert_eq!(gap, FeedEntry::Gap { id: "1".into(), reason: "overflow".into() });
+    assert!(entry(&[("item", "tea")]).unwrap_err().to_string().contains("change feed"));
 }
 
 async fn pending_entries_are_listed_and_claimed(binary: &Path) {

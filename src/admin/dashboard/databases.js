@@ -3,7 +3,7 @@
 import { Card, ErrorMessage, Table, formatBytes, formatCount, html, useQuery } from './dom.js'
 import { parseInfo, run } from './server.js'
 
-const numberColumn = (name, title, format) => ({
+export const numberColumn = (name, title, format) => ({
   name,
   title,
   number: true,

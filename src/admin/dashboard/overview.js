@@ -4,6 +4,7 @@ import { Chart } from './charts.js'
 import { Loading, Card, ErrorMessage, ToggleGroup, Table, formatBytes, formatCount, formatMicros, html, useQuery, useState } from './dom.js'
 import { Events } from './cluster.js'
 import { Databases } from './databases.js'
+import { Feeds } from './feeds.js'
 import { fetchNodes } from './routing.js'
 import { Totals, useNodeStats } from './nodes.js'
 import { run } from './server.js'
@@ -156,6 +157,7 @@ export function Overview({ server, error, samples, events, seconds, theme, timeR
     </dl>
     <${TieredStorage} />
     <${Databases} />
+    <${Feeds} />
     <div class="charts">
       ${charts.map(chart => html`<${Chart} key=${chart.id ?? chart.title} ...${chart} times=${times} from=${from} now=${server.now} theme=${theme} />`)}
     </div>

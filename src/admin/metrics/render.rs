@@ -23,6 +23,7 @@ const SECTIONS: &[&str] = &[
     "backup",
     "tiered",
     "databases",
+    "feeds",
     "stats",
     "replication",
     "cpu",
@@ -58,6 +59,7 @@ pub(super) fn render(server: &Server, counts: Option<&KeyspaceCounts>, format: F
         write_databases(&mut page, server, &fields);
     }
     write_database_limits(&mut page, &fields);
+    write_feeds(&mut page, &fields);
     write_errors(&mut page, &fields);
     write_certificates(&mut page, &fields);
     write_engine(&mut page, &fields);
@@ -307,6 +309,38 @@ fn write_database_limits(page: &mut Exposition, fields: &Fields<'_>) {
     for (db, line) in lines() {
         let policy = subfield(line, "maxmemory_policy");
         family.sample(&[("db", format!("db{db}").as_str()), ("maxmemory_policy", policy)], 1);
+    }
+}
+
+fn write_feeds(page: &mut Exposition, fields: &Fields<'_>) {
+    use MetricType::{Counter, Gauge};
+    let lines = Vec::from_iter((0..).map_while(|n| fields.get(format!("feed_{n}").as_str())));
+    if lines.is_empty() {
+        return;
+    }
+    for (name, metric, kind) in [
+        ("status", "tsubame_feed_failing", Gauge),
+        ("pending", "tsubame_feed_pending_records", Gauge),
+        ("pending_bytes", "tsubame_feed_pending_bytes", Gauge),
+        ("pending_age_ms", "tsubame_feed_pending_age_seconds", Gauge),
+        ("dropped", "tsubame_feed_dropped_records_total", Counter),
+        ("appended", "tsubame_feed_appended_entries_total", Counter),
+        ("trimmed", "tsubame_feed_trimmed_entries_total", Counter),
+        ("trimmed_unread", "tsubame_feed_trimmed_unread_entries_total", Counter),
+        ("length", "tsubame_feed_entries", Gauge),
+        ("lag", "tsubame_feed_lag_entries", Gauge),
+        ("lag_ms", "tsubame_feed_lag_seconds", Gauge),
+    ] {
+        let mut family = page.family(metric, kind, format_args!("The field {name} of INFO feeds."));
+        for line in &lines {
+            let value = match subfield(line, name) {
+                status if name == "status" => f64::from(status == "failing"),
+                millis if name.ends_with("_ms") => millis.parse().unwrap_or(0.0) / 1000.0,
+                count => count.parse().unwrap_or(0.0),
+            };
+            let db = format!("db{}", subfield(line, "db"));
+            family.sample(&[("db", db.as_str()), ("stream", subfield(line, "stream"))], value);
+        }
     }
 }
 

@@ -55,7 +55,7 @@ impl AdminServer {
     }
 
     /// Scrapes the metrics until they contain `line`. Values from busy workers can be stale.
-    fn wait_for_metric(&self, line: &str) -> HttpResponse {
+    pub(crate) fn wait_for_metric(&self, line: &str) -> HttpResponse {
         let mut page = None;
         wait_until(line, || {
             let response = self.get("/metrics");

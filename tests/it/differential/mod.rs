@@ -11,6 +11,7 @@
 //! * `TSUBAME_DIFF_FAILURES`: how many distinct commands may fail before the run stops.
 
 mod acl;
+mod change_feed;
 mod compare;
 mod generate;
 mod hit_ratio;

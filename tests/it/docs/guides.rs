@@ -225,6 +225,7 @@ guides! {
     arrays: "arrays.md",
     tuning: "tuning.md",
     database_limits: "database-limits.md",
+    change_feeds: "change-feeds.md",
     tiered_storage: "tiered-storage.md",
     json: "json.md",
     probabilistic: "probabilistic.md",

@@ -6,6 +6,7 @@
 //! start that server with [`DEMOTE_ALL`], or `TSUBAME_TEST_COMPACT` for [`COMPACT_ALL`].
 
 pub(crate) mod commands;
+pub(crate) mod feed;
 pub(crate) mod lock_holder;
 
 use std::cell::Cell;

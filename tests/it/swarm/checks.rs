@@ -16,7 +16,7 @@ use super::workload::{
     ACCOUNTS, BRIEF_KEYS, FIELD_EXPIRY_MS, HASHES, History, LISTS, Outcome, SETS, SORTED_SETS,
     add_to_stream, sum,
 };
-use super::{search, sketches, tier, time_series, vector_set};
+use super::{feed, search, sketches, tier, time_series, vector_set};
 use crate::backup::{self, Data};
 use crate::memory::database_limits::parse_stat;
 use crate::support::{Reply, Server};
@@ -60,6 +60,9 @@ pub(super) fn after_phase(
         read_group(plan, &mut router, group, &mut found);
     }
     check_writes(history, found, lost_after);
+    if plan.has(Feature::Feed) {
+        feed::check(plan, deployment, &mut router);
+    }
     check_replicas(deployment);
     for node in deployment.primaries() {
         check_tables(&deployment.servers[node]);
@@ -95,6 +98,7 @@ pub(super) fn restore_backup(deployment: &Deployment<'_>, (before, time_ms): (Da
 
 /// Stops every server and checks that the primaries load the same data from their own files.
 pub(super) fn restart_from_files(plan: &Plan, deployment: &mut Deployment<'_>, rng: &mut StdRng) {
+    feed::wait_until_delivered(deployment);
     if plan.has(Feature::Strong) {
         // A primary of a strong cluster serves no keys without its replicas.
         leave_strong_mode(deployment);

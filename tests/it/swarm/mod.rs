@@ -14,6 +14,7 @@ mod checks;
 mod database_limits;
 mod deployment;
 mod eviction;
+mod feed;
 mod full_disk;
 mod key_migration;
 mod operator;

@@ -97,6 +97,8 @@ features! {
     Group,
     /// An eviction rule that protects the keys from `allkeys-lru`, a quota and sometimes a rate.
     DatabaseLimits,
+    /// Change feeds, from one of which a copy of its keys is rebuilt.
+    Feed,
 }
 
 use Feature::*;
@@ -124,7 +126,7 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn random(seed: u64, rng: &mut StdRng) -> Self {
         let is_on = |feature: &Feature| {
-            ![Strong, Group, DatabaseLimits].contains(feature)
+            ![Strong, Group, DatabaseLimits, Feed].contains(feature)
                 && rng.random_bool(feature.probability())
         };
         let mut features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
@@ -137,6 +139,11 @@ impl Plan {
         }
         if features.contains(&Strong) {
             features.extend([Replicas, SlotMigration]);
+            features.remove(&KeyMigration);
+        }
+        // A feed refuses key-by-key migration.
+        if features.contains(&Feed) || seed % 3 != 1 && !features.contains(&KeyMigration) {
+            features.insert(Feed);
             features.remove(&KeyMigration);
         }
         if !features.contains(&DemoteAll) && !features.contains(&Demotion) {
@@ -247,6 +254,9 @@ impl Plan {
         }
         if self.has(PubSub) {
             settings.push(("notify-keyspace-events", "KA"));
+        }
+        if self.has(Feed) {
+            settings.push(("change-feed", super::feed::DEFINITIONS));
         }
         if self.has(CompactAll) {
             settings.push(("compact-all", "yes"));

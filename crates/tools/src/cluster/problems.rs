@@ -69,6 +69,7 @@ pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<
         it.check_voters(info);
     }
     it.check_eviction_rules();
+    it.check_feeds().await;
     it.check_clocks().await?;
     Ok(it.problems)
 }
@@ -346,6 +347,33 @@ impl Diagnosis<'_> {
                 format!("{address} has the eviction rules {own:?}, but {first} has {expected:?}"),
                 "Give all nodes the same database-limits, or share that setting",
             );
+        }
+    }
+
+    /// A node reports only the changes that its own definitions select.
+    async fn check_feeds(&mut self) {
+        let mut first = None;
+        for (member, _) in self.states {
+            let address = &member.address;
+            for (stream, error) in member.info.feeds() {
+                if let Some(error) = error {
+                    let cause =
+                        format!("{address} cannot deliver the change feed {stream}: {error}");
+                    self.add(cause, "Correct that before the node has to drop changes");
+                }
+            }
+            let own = match (&member.node, member.info.feeds().next()) {
+                (Ok(node), Some(_)) => node.config("change-feed").await.ok(),
+                _ => Some(String::new()),
+            };
+            let Some(own) = own else { continue };
+            let (other, expected) = first.get_or_insert_with(|| (address, own.clone()));
+            if own != *expected {
+                self.add(
+                    format!("{address} has the change feeds {own:?}, but {other} has {expected:?}"),
+                    "Give all nodes the same change-feed, or share that setting",
+                );
+            }
         }
     }
 

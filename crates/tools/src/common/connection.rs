@@ -281,6 +281,14 @@ impl Info {
         Vec::from_iter(self.database_stats().into_keys().filter_map(rule)).join(", ")
     }
 
+    /// Returns the stream of each line of `INFO feeds`, and why its delivery fails, if it does.
+    pub(crate) fn feeds(&self) -> impl Iterator<Item = (&str, Option<&String>)> {
+        (0..).map_while(|number| {
+            let stream = self.text_part(&format!("feed_{number}"), "stream");
+            (!stream.is_empty()).then(|| (stream, self.0.get(&format!("feed_{number}_error"))))
+        })
+    }
+
     /// Returns the numbers of the databases that have keys.
     pub(crate) fn databases(&self) -> impl Iterator<Item = u32> {
         self.0.keys().filter_map(|name| u32::from_str(name.strip_prefix("db")?).ok())

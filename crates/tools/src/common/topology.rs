@@ -130,7 +130,7 @@ impl Member {
         member.info = node.info("default").await?;
         // Redis 6 accepts only one section.
         if member.is_tsubame() {
-            let sections = ["default", "tiered", "backup", "databases"];
+            let sections = ["default", "tiered", "backup", "databases", "feeds"];
             member.info = Info::parse(&node.call::<String>("INFO", &sections).await?);
         }
         member.zone = member.info.text("availability_zone").to_owned();

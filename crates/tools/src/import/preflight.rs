@@ -90,6 +90,11 @@ pub(super) async fn check_ready(target: &Deployment) -> Result<Option<String>> {
         if node.info("persistence").await?.number("loading") == 1 {
             return Ok(Some(format!("{} is still loading its data", node.address)));
         }
+        // The feed would report each key as a change, and its stream may be among them.
+        if node.info("feeds").await?.feeds().next().is_some() {
+            let remedy = "Remove it, and define it again when the keys have arrived";
+            return Ok(Some(format!("{} has a change feed. {remedy}", node.address)));
+        }
     }
     indexes::check_timers(&target.primaries[0]).await
 }

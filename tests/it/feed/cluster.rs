@@ -1,0 +1,149 @@
+//! Feeds whose keys and stream are on different nodes.
+
+use super::{block_stream, define, entries, run, take, values};
+use crate::cluster::nodes::{call_node, form_cluster, node_text, wait_for_cluster};
+use crate::migration::slots::{
+    OPTIONS, SLOT, await_state, last_migration, migrate, ok, replica_of,
+};
+use crate::strong::Cluster;
+use crate::support::commands::call;
+use crate::support::feed::{stat, wait_for_delivery};
+use crate::support::{Server, wait_until};
+use crate::tools::cluster::{address, finish, spawn};
+
+const FEED: &[&str] = &["--change-feed", "feed"];
+
+/// Returns the node of `{b}`, that of the stream, and a third one.
+fn start_nodes() -> [Server; 3] {
+    let nodes = [(); 3].map(|()| Server::start(&[OPTIONS, FEED].concat()));
+    form_cluster(&nodes.each_ref());
+    nodes
+}
+
+#[test]
+fn changes_reach_the_node_of_the_stream() {
+    let [first, second, _] = &start_nodes();
+    let (writer, reader) = (&mut first.client(), &mut second.client());
+    run(writer, "SET {b}k v; FLUSHALL");
+    wait_for_delivery(writer);
+    assert_eq!(take(reader), ["set key={b}k type=string value=v", "flush slots=0-5460"]);
+    run(reader, "FLUSHALL");
+    assert_eq!(take(reader), ["flush slots=5461-10921", "gap reason=flush"]);
+}
+
+#[test]
+fn undelivered_records_move_with_their_slot() {
+    let [source, target, _] = &start_nodes();
+    let (writer, reader) = (&mut source.client(), &mut target.client());
+    block_stream(reader);
+    run(writer, "INCR {b}n; DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    migrate(source, target);
+    await_state(source, "waiting-to-pause");
+    run(writer, "INCR {b}n; DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    await_state(source, "success");
+    wait_for_delivery(writer);
+    run(reader, "INCR {b}n; DEL feed");
+    assert_eq!(values(reader), ["1", "2", "3"]);
+}
+
+#[test]
+fn stream_moves_with_its_slot() {
+    let [first, second, _] = &start_nodes();
+    let slot = &call_node(first, "CLUSTER KEYSLOT feed")[1..];
+    let (writer, id) = (&mut first.client(), node_text(first, "CLUSTER MYID"));
+    run(writer, "INCR {b}n");
+    ok(second, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"));
+    let mut count = 1;
+    wait_until("the slot has moved", || {
+        run(writer, "INCR {b}n");
+        count += 1;
+        last_migration(first).contains("success")
+    });
+    assert_eq!(values(writer), Vec::from_iter((1..=count).map(|n| n.to_string())));
+}
+
+#[test]
+fn records_wait_for_the_replica_of_the_stream_and_survive_a_failover() {
+    let [first, second, _] = &start_nodes();
+    let options = [OPTIONS, FEED].concat();
+    let [first_replica, second_replica] = [first, second].map(|node| replica_of(node, &options));
+    let (writer, reader) = (&mut first.client(), &mut second.client());
+    second_replica.while_stopped(|| {
+        run(writer, "INCR {b}n");
+        wait_until("the entry exists", || call(reader, "XLEN feed") == ":1");
+        assert_eq!(stat(writer, "pending"), "1");
+        wait_for_cluster("the replica knows all slots", &[&first_replica], || {
+            node_text(&first_replica, "CLUSTER INFO").contains("cluster_state:ok")
+        });
+        ok(&first_replica, "CLUSTER FAILOVER TAKEOVER");
+    });
+    wait_until("the key has moved", || call_node(&first_replica, "INCR {b}n") == ":2");
+    wait_for_delivery(&mut first_replica.client());
+    let mut entries = entries(reader);
+    entries.dedup_by_key(|entry| entry.text("id"));
+    assert_eq!(Vec::from_iter(entries.iter().map(|it| it.text("value"))), ["1", "2"]);
+}
+
+#[test]
+fn slots_move_only_atomically_and_to_a_node_with_the_feed() {
+    let [source, target, _] = &start_nodes();
+    let [source_id, target_id] = [source, target].map(|node| node_text(node, "CLUSTER MYID"));
+    for (node, line) in [
+        (source, format!("CLUSTER SETSLOT {SLOT} MIGRATING {target_id}")),
+        (target, format!("CLUSTER SETSLOT {SLOT} IMPORTING {source_id}")),
+        (source, format!("MIGRATE 127.0.0.1 {} {{b}}k 0 1000", target.port)),
+    ] {
+        assert!(call_node(node, &line).contains("while a change feed is defined"), "{line}");
+    }
+    assert_eq!(define(&mut target.client(), "feed match=other"), "+OK");
+    migrate(source, target);
+    await_state(source, "failed");
+    assert!(last_migration(source).contains("change feed"), "{}", last_migration(source));
+
+    block_stream(&mut target.client());
+    ok(source, "SET {b}k v");
+    wait_until("the delivery fails", || stat(&mut source.client(), "status") == "failing");
+    let problems = finish(spawn(&format!("status {}", address(source))))["problems"].to_string();
+    for cause in ["has the change feeds", "cannot deliver the change feed feed: "] {
+        assert!(problems.contains(cause), "{problems}");
+    }
+}
+
+#[test]
+fn no_entry_describes_an_uncommitted_write() {
+    let cluster = Cluster::start(2, 4, "--cluster-node-timeout 120000 --change-feed feed");
+    let (writer, reader) = (&mut cluster.nodes[1].client(), &mut cluster.nodes[0].client());
+    cluster.nodes[3].while_stopped(|| {
+        writer.send(&["SET", "{a}k", "uncommitted"]).expect("sent");
+        let source = &mut cluster.nodes[1].client();
+        wait_until("the record has waited", || {
+            stat(source, "pending_age_ms").parse::<u64>().expect("a number") > 200
+        });
+        run(reader, "SET {feed}k committed");
+        assert_eq!(values(reader), ["committed"]);
+    });
+    wait_for_delivery(&mut cluster.nodes[1].client());
+    assert_eq!(values(reader), ["committed", "uncommitted"]);
+}
+
+#[test]
+fn broadcast_delivers_each_keyspace_event_once_to_every_node() {
+    let settings =
+        ["--cluster-broadcast-keyspace-events", "yes", "--notify-keyspace-events", "E$x"];
+    let options = [OPTIONS, &settings].concat();
+    let [first, second] = &[(); 2].map(|()| Server::start(&options));
+    form_cluster(&[first, second]);
+    let replica = &replica_of(first, &options);
+    wait_for_cluster("the bus is connected", &[first], || {
+        node_text(first, "CLUSTER NODES").matches(" connected").count() == 3
+    });
+    let mut subscribers = [first, second, replica].map(Server::client);
+    subscribers.iter_mut().for_each(|it| _ = call(it, "PSUBSCRIBE __keyevent@0__:*"));
+    run(&mut first.client(), "SET {b}k v PX 20; WAIT 1 0");
+    for subscriber in &mut subscribers {
+        for event in ["set", "expired"] {
+            let message = subscriber.read().expect("a message").to_string();
+            assert!(message.ends_with(&format!(r#":{event}", "{{b}}k"]"#)), "{message}");
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The memory of feeds is bounded, and what they lose is counted.
+
+use super::{block_stream, entries, run, values};
+use crate::support::commands::{call, info, start};
+use crate::support::feed::{stat, wait_for_delivery};
+use crate::support::{Client, UNCOMPRESSED, wait_until};
+
+fn number(client: &mut Client, name: &str) -> u64 {
+    stat(client, name).parse().expect("a number")
+}
+
+#[test]
+fn full_outbox_drops_changes_and_leaves_one_gap() {
+    let server = start(&["--change-feed", "feed"]);
+    let client = &mut server.client();
+    block_stream(client);
+    run(client, "SETRANGE k 60000 x");
+    (0..1200).for_each(|n| run(client, &format!("SETRANGE k 0 {n}")));
+    let (pending, dropped) = (number(client, "pending"), number(client, "dropped"));
+    assert!(dropped > 0 && number(client, "pending_bytes") <= 64 << 20);
+    assert_eq!(pending + dropped, 1201 + 1, "each change is kept or counted, and there is one gap");
+    run(client, "DEL feed");
+    wait_for_delivery(client);
+    run(client, &format!("SET k later; XTRIM feed MAXLEN {}", 2));
+    let entries = Vec::from_iter(entries(client).iter().rev().take(2).map(|it| it.describe()));
+    assert_eq!(entries, ["set key=k type=string value=later", "gap reason=overflow"]);
+    assert_eq!(number(client, "appended"), pending + 1);
+}
+
+#[test]
+fn trimming_counts_the_entries_that_a_group_has_not_read() {
+    let server = start(&["--change-feed", "feed maxlen=3"]);
+    let client = &mut server.client();
+    run(client, "XGROUP CREATE feed g $ MKSTREAM; INCR n; INCR n");
+    wait_for_delivery(client);
+    run(client, "XREADGROUP GROUP g c STREAMS feed >");
+    (0..7).for_each(|_| run(client, "INCR n"));
+    assert_eq!(values(client), ["7", "8", "9"]);
+    assert_eq!([number(client, "trimmed"), number(client, "trimmed_unread")], [6, 4]);
+    wait_until("the lag is measured", || number(client, "lag") == 3);
+}
+
+#[test]
+fn feed_of_evicted_keys_neither_empties_its_cache_nor_is_evicted() {
+    let cache = ["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-random", "--threads", "2"];
+    let server = start(&[&cache, UNCOMPRESSED, &["--change-feed", "feed events=evicted"]].concat());
+    let client = &mut server.client();
+    run(client, "XGROUP CREATE feed g $ MKSTREAM");
+    (0..4000).for_each(|n| run(client, &format!("SETRANGE k{n} 10000 x")));
+    wait_until("each eviction has an entry", || {
+        info(client, "stats", "evicted_keys") == stat(client, "appended")
+    });
+    let [keys, bytes] = ["DBSIZE", "MEMORY USAGE feed SAMPLES 0"]
+        .map(|line| call(client, line)[1..].parse::<u64>().expect("a number"));
+    assert!(keys > 300 && (2 << 20..4 << 20).contains(&bytes), "{keys} keys, {bytes} bytes");
+    assert!(number(client, "trimmed_unread") > 2000);
+    assert!(values(client).iter().all(|value| value.len() == 10001));
+}
