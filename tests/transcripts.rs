@@ -235,6 +235,7 @@ fn check_recorded(file: &str) {
 fn change_feed_reports_every_change() {
     let files = "array bitmap-later hash json modules-later overwrites probabilistic redis-later \
                  set-ttl sorted-set-later time-series valkey-later vector-set";
+    let mut faults = Vec::new();
     for file in files.split(' ') {
         let path = format!("{}/tests/transcripts/{file}.txt", env!("CARGO_MANIFEST_DIR"));
         let server = Server::start(Auditor::OPTIONS);
@@ -243,8 +244,11 @@ fn change_feed_reports_every_change() {
             client.call(&split_args(command.trim_start_matches(['=', '~'])));
             auditor.check(&format!("{file}: {command}"), !command.starts_with('X'));
         }
-        assert!(auditor.entry_count > 0, "{file}");
+        let (entry_count, found) = auditor.finish();
+        assert!(entry_count > 0, "{file}");
+        faults.extend(found);
     }
+    assert!(faults.is_empty(), "{faults:#?}");
 }
 
 #[test]

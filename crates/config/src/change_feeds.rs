@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use arc_swap::ArcSwap;
 use tsubame_base::glob;
@@ -33,7 +33,8 @@ const EVENTS: &str = "del expired evicted expire persist rename_from rename_to m
     lpush rpush lpop rpop linsert lset lrem ltrim \
     sadd srem spop sinterstore sunionstore sdiffstore sexpire spersist sexpired \
     zadd zincr zrem zremrangebyscore zremrangebyrank zremrangebylex zpopmin zpopmax zunionstore \
-    zinterstore zdiffstore zrangestore georadiusstore geosearchstore xadd xdel xtrim \
+    zinterstore zdiffstore zrangestore georadiusstore geosearchstore \
+    xadd xdel xtrim xgroup-create \
     json.set json.mset json.merge json.del json.clear json.toggle json.strappend json.numincrby \
     json.nummultby json.numpowby json.arrappend json.arrinsert json.arrpop json.arrtrim \
     ts.create ts.alter ts.add ts.add:dest ts.incrby ts.decrby ts.del ts.createrule:src \
@@ -72,6 +73,49 @@ pub struct StreamLimits {
 pub struct ChangeFeeds {
     feeds: ArcSwap<Vec<ChangeFeed>>,
     is_set: AtomicBool,
+    prefixes: PrefixFilter,
+}
+
+/// Rejects most keys that no pattern matches, faster than the feeds can be loaded.
+///
+/// Bit `n` of the element for a byte is set if some pattern may match that byte at position `n`. Each
+/// element changes atomically, so a pattern that a change keeps is never missed.
+#[derive(Debug)]
+struct PrefixFilter {
+    positions: [AtomicU32; 256],
+    /// No later position rejects a byte.
+    len: AtomicU32,
+}
+
+impl Default for PrefixFilter {
+    fn default() -> Self {
+        Self { positions: [const { AtomicU32::new(0) }; 256], len: AtomicU32::new(0) }
+    }
+}
+
+impl PrefixFilter {
+    fn set(&self, feeds: &[ChangeFeed]) {
+        let (mut positions, mut len) = ([0u32; 256], u32::BITS - 1);
+        for pattern in feeds.iter().flat_map(|feed| &feed.patterns) {
+            let literals = pattern.bytes().take_while(|byte| !b"*?[\\".contains(byte));
+            let literals = (0..len).zip(literals);
+            len = literals.map(|(at, byte)| positions[usize::from(byte)] |= 1 << at).count() as u32;
+        }
+        if feeds.iter().any(|feed| feed.patterns.is_empty()) {
+            len = 0;
+        }
+        for (own, new) in self.positions.iter().zip(positions) {
+            own.store(new | u32::MAX << len, Relaxed);
+        }
+        self.len.store(len, Relaxed);
+    }
+
+    #[inline]
+    fn accepts(&self, key: &[u8]) -> bool {
+        (0..self.len.load(Relaxed))
+            .zip(key)
+            .all(|(at, byte)| self.positions[usize::from(*byte)].load(Relaxed) >> at & 1 == 1)
+    }
 }
 
 impl ChangeFeed {
@@ -176,6 +220,16 @@ impl ChangeFeeds {
         self.is_set.load(Relaxed)
     }
 
+    /// Returns `false` if no feed covers the key, in any database.
+    #[inline(always)]
+    pub fn may_cover(&self, key: &[u8]) -> bool {
+        #[inline(never)]
+        fn accepts(prefixes: &PrefixFilter, key: &[u8]) -> bool {
+            prefixes.accepts(key)
+        }
+        self.is_set() && accepts(&self.prefixes, key)
+    }
+
     /// Returns the feeds in the order of their definition.
     #[inline]
     pub fn all(&self) -> impl Deref<Target = Arc<Vec<ChangeFeed>>> + use<> {
@@ -231,14 +285,15 @@ impl Cell for ChangeFeeds {
         Self::default()
     }
 
-    /// A line of a file adds to the earlier ones. `CONFIG SET` replaces all feeds.
+    /// A line of a file or an option replaces only the earlier feed with the same stream. `CONFIG SET`
+    /// replaces all feeds.
     fn set(&self, (): &(), words: &[&[u8]], source: Source) -> Result<bool, String> {
         let (text, old) = (words.join(&b' '), self.feeds.load_full());
         let is_plain = |it: char| !matches!(it, '"' | '\'') && !it.is_control();
         let text = str::from_utf8(&text).ok().filter(|text| text.chars().all(is_plain));
         let text = text.ok_or("a feed must be UTF-8 text without quotes and control characters")?;
         let adds = source == Source::File && !text.is_empty();
-        let mut new = if adds { (*old).clone() } else { Vec::new() };
+        let mut new = Vec::<ChangeFeed>::new();
         for part in text.split(';').filter(|part| !part.trim().is_empty()) {
             let feed = ChangeFeed::parse(part)?;
             if new.iter().any(|other| other.has_stream(feed.db, feed.stream.as_bytes())) {
@@ -246,10 +301,15 @@ impl Cell for ChangeFeeds {
             }
             new.push(feed);
         }
+        let is_kept = |old: &&ChangeFeed| {
+            adds && !new.iter().any(|feed| feed.has_stream(old.db, old.stream.as_bytes()))
+        };
+        let new = [old.iter().filter(is_kept).cloned().collect(), new].concat();
         if new.len() > FEEDS_MAX {
             return Err(format!("at most {FEEDS_MAX} feeds can be defined"));
         }
         let (has_changed, is_set) = (new != *old, !new.is_empty());
+        self.prefixes.set(&new);
         self.feeds.store(Arc::new(new));
         self.is_set.store(is_set, Relaxed);
         Ok(has_changed)
@@ -265,5 +325,32 @@ impl Cell for ChangeFeeds {
 
     fn syntax((): &()) -> Syntax {
         Syntax::form("stream option=value ...")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filter_accepts_every_covered_key_and_rejects_other_prefixes() {
+        let long = "a-prefix-of-more-than-32-characters:";
+        let keys = ["", "c", "cart:1", "card:1", "cars", "hold", "hold:", "x*", "xy", long];
+        for (text, rejected) in [
+            ("a match=cart:*", "card:1"),
+            ("a match=cart:* match=hold; b match=ca[r]s", "xy"),
+            ("a match=x\\*", "hold"),
+            (&format!("a match={long}*"), "cars"),
+            ("a match=?ars; b match=hold*", ""),
+            ("a match=hold*; b", ""),
+        ] {
+            let feeds = ChangeFeeds::default();
+            feeds.set(&(), &[text.as_bytes()], Source::ConfigSet).expect("valid feeds");
+            for key in keys.map(str::as_bytes) {
+                let is_covered = feeds.all().iter().any(|feed| feed.covers(0, key));
+                assert!(feeds.may_cover(key) || !is_covered, "{text}: {}", key.escape_ascii());
+            }
+            assert_eq!(feeds.may_cover(rejected.as_bytes()), rejected.is_empty(), "{text}");
+        }
     }
 }

@@ -226,6 +226,7 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Raw("BUSYGROUP Consumer Group name already exists".to_owned()));
     }
     if is_missing {
+        cx.ks.capture(&key, "xgroup-create");
         cx.ks.signal_modified(&key);
     }
     limit_entries_read(cx, &key, args)?;

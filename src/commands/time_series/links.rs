@@ -135,7 +135,10 @@ pub(super) fn apply(
             }
             match (series.apply(write), event) {
                 (true, Some(event)) => ks.changed(&key, TYPE.event_class, event, 0),
-                (true, None) => ks.signal_modified(&key),
+                (true, None) => {
+                    ks.capture(&key, "ts.del");
+                    ks.signal_modified(&key);
+                }
                 (false, _) => {}
             }
         }
@@ -170,6 +173,7 @@ impl RenamedLinks {
         }
         for rule in &links.rules {
             change(ks, &rule.destination, |links| links.source = Some(to.bytes.into()));
+            ks.capture(&Key::new(&rule.destination), "ts.alter");
         }
         if let Some(source) = &links.source {
             change(ks, source, |links| {
@@ -177,6 +181,7 @@ impl RenamedLinks {
                 let rules = links.rules.iter_mut().filter(|rule| *rule.destination == *from.bytes);
                 rules.for_each(|rule| rule.destination = to.bytes.into());
             });
+            ks.capture(&Key::new(source), "ts.alter");
         }
         if let Ok(Some(series)) = ks.write_no_touch::<Series>(to) {
             series.restore_links(links);

@@ -8,7 +8,7 @@ use crate::support::{COMPACT_ALL, Server};
 #[test]
 #[ignore = "slow"]
 fn feed_reports_what_random_commands_change() {
-    let known = known_commands();
+    let (known, mut faults) = (known_commands(), Vec::new());
     for seed in 0..60 {
         let server = Server::start(&[Auditor::OPTIONS, [&[], COMPACT_ALL][seed % 2]].concat());
         let (mut client, mut auditor) = (server.client(), Auditor::new(&server));
@@ -21,5 +21,7 @@ fn feed_reports_what_random_commands_change() {
                 auditor.check(&format!("seed {seed}: {text}"), text.starts_with("XADD"));
             }
         }
+        faults.extend(auditor.finish().1);
     }
+    assert!(faults.is_empty(), "{faults:#?}");
 }

@@ -98,7 +98,7 @@ fn slots_move_only_atomically_and_to_a_node_with_the_feed() {
     assert_eq!(define(&mut target.client(), "feed match=other"), "+OK");
     migrate(source, target);
     await_state(source, "failed");
-    assert!(last_migration(source).contains("change feed"), "{}", last_migration(source));
+    assert!(last_migration(source).contains("lacks the setting"), "{}", last_migration(source));
 
     block_stream(&mut target.client());
     ok(source, "SET {b}k v");

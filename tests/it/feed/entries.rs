@@ -4,6 +4,7 @@ use super::{define, entries, run, take};
 use crate::admin::http::AdminServer;
 use crate::support::commands::{assert_replies, call, info, start, wait_for_blocked};
 use crate::support::feed::{stat, wait_for_delivery};
+use crate::support::lock_holder::{Holder, park, read, start_server};
 use crate::support::{Client, DEMOTE_ALL, Server, wait_until};
 use crate::tools::import;
 
@@ -104,15 +105,15 @@ fn value_in_tiered_storage_is_omitted_if_its_command_does_not_read_it() {
 
 #[test]
 fn write_that_is_rolled_back_has_no_entry() {
-    let server = start(&[FEED, &["--busy-reply-threshold", "1"]].concat());
-    let (client, writer) = (&mut server.client(), &mut server.client());
-    run(client, "SET k before");
-    let script = "redis.call('SET', KEYS[1], 'undone') while true do end";
-    writer.send(&["EVAL", script, "1", "k"]).expect("sent");
-    wait_until("the script is killed", || call(client, "SCRIPT KILL") == "+OK");
-    assert!(writer.read().expect("a reply").to_string().starts_with('-'));
-    run(client, "APPEND k !");
-    assert_eq!(super::values(client), ["before", "before!"]);
+    let server = start_server("2", FEED);
+    let mut holder = Holder::lock(&server, "locked");
+    // The script starts again when it has the key that it has not declared.
+    let script = "redis.call('INCR', 'n') return redis.call('INCR', 'locked')";
+    let mut writer = park(&server, &["EVAL", script, "1", "n"]);
+    assert_eq!(take(&mut server.client()), [""; 0]);
+    holder.release();
+    assert_eq!(read(&mut writer), ":1");
+    assert_eq!(super::values(&mut server.client()), ["1", "1"]);
 }
 
 #[test]

@@ -111,15 +111,16 @@ pub(crate) struct Auditor {
     client: Client,
     mirror: Mirror,
     digests: BTreeMap<Bytes, Reply>,
-    pub(crate) entry_count: usize,
+    entry_count: usize,
+    errors: Vec<String>,
 }
 
 impl Auditor {
     pub(crate) const OPTIONS: &[&str] = &["--change-feed", "feed", "--enable-debug-command", "yes"];
 
     pub(crate) fn new(server: &Server) -> Self {
-        let (mirror, digests) = Default::default();
-        Self { client: server.client(), mirror, digests, entry_count: 0 }
+        let (mirror, digests, errors) = Default::default();
+        Self { client: server.client(), mirror, digests, entry_count: 0, errors }
     }
 
     /// `reports_streams` is `false` for commands that may change only the groups of a stream.
@@ -131,9 +132,25 @@ impl Auditor {
             let result = self.compare(&entries, &mut reported, reports_streams);
             match result {
                 Ok(()) => return,
-                Err(error) => assert!(!is_retry || !entries.is_empty(), "{command}: {error}"),
+                Err(error) if is_retry && entries.is_empty() => {
+                    self.errors.push(format!("{command}: {error}"));
+                    return self.digests = self.read_digests();
+                }
+                Err(_) => {}
             }
         }
+    }
+
+    /// Returns the number of entries, and the faults.
+    pub(crate) fn finish(self) -> (usize, Vec<String>) {
+        (self.entry_count, self.errors)
+    }
+
+    fn read_digests(&mut self) -> BTreeMap<Bytes, Reply> {
+        let keys = items(self.client.call(&["KEYS", "*"])).into_iter().map(bytes);
+        let keys = Vec::from_iter(keys.filter(|key| key != b"feed"));
+        let command = [vec![b"DEBUG".to_vec(), b"DIGEST-VALUE".to_vec()], keys.clone()].concat();
+        keys.into_iter().zip(items(self.client.call(&command))).collect()
     }
 
     fn take_entries(&mut self) -> Vec<Entry> {
@@ -159,10 +176,7 @@ impl Auditor {
         reports_streams: bool,
     ) -> Result<(), String> {
         reported.extend(entries.iter().map(|entry| entry.get("key").map(<[u8]>::to_vec)));
-        let keys = items(self.client.call(&["KEYS", "*"])).into_iter().map(bytes);
-        let keys = Vec::from_iter(keys.filter(|key| key != b"feed"));
-        let command = [vec![b"DEBUG".to_vec(), b"DIGEST-VALUE".to_vec()], keys.clone()].concat();
-        let digests = BTreeMap::from_iter(keys.into_iter().zip(items(self.client.call(&command))));
+        let digests = self.read_digests();
         let all = digests.keys().chain(self.digests.keys()).chain(self.mirror.keys());
         for key in BTreeSet::from_iter(all) {
             let is_reported = reported.contains(&Some(key.clone())) || reported.contains(&None);

@@ -55,7 +55,7 @@ impl Keyspace<'_> {
 
     #[inline(always)]
     pub(super) fn capture_with(&mut self, key: &Key<'_>, event: &'static str, what: Contents<'_>) {
-        if self.store.config.change_feed.is_set() {
+        if self.store.config.change_feed.may_cover(key.bytes) {
             self.capture_for_feeds(key, event, what);
         }
     }

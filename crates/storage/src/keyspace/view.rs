@@ -566,7 +566,7 @@ impl<'a> Keyspace<'a> {
     fn start_write<T: Typed>(&mut self, key: &Key<'_>) {
         if T::IS_EXTENSION {
             self.start_extension_write(key);
-        } else if T::IS_HASH && self.store.config.change_feed.is_set() {
+        } else if T::IS_HASH && self.store.config.change_feed.may_cover(key.bytes) {
             self.expire_fields_for_feeds(key);
         }
     }
