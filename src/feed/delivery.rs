@@ -123,6 +123,10 @@ pub(super) fn postpone(server: &Server, stream: &StreamName, error: Option<Strin
 fn deliver(executor: &mut Executor, stream: &StreamName) -> Result<(), Stop> {
     let (server, key) = (executor.server.clone(), Key::new(&stream.key));
     match route(executor, key.bytes) {
+        // The record comes from a file or a primary with more databases.
+        _ if stream.db >= executor.store().databases() => {
+            postpone(&server, stream, Some("the database does not exist".to_owned()));
+        }
         Route::Local => executor.with_key(&key, |executor| {
             // Latching may have taken the barrier, and with it ended the batch for a moment.
             if let Route::Local = route(executor, key.bytes)

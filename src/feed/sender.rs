@@ -104,5 +104,9 @@ async fn send(
         let name = APPEND_COMMAND.as_bytes();
         OwnedArgs::from_slices([name, &stream.key, len.as_bytes(), bytes.as_bytes(), &records])
     });
-    ask_and_poll(server, address, stream.db, &command, (&poll, REPLICATED_REPLY)).await
+    // Waiting for a slow replica of that node must not end in dropped changes.
+    let is_done = |server: &Server, reply: &[u8]| {
+        reply == REPLICATED_REPLY.as_bytes() || server.engine.store.outboxes.is_filling_up()
+    };
+    ask_and_poll(server, address, stream.db, &command, (&poll, is_done)).await
 }

@@ -108,25 +108,27 @@ pub(super) async fn ask_primary(
 }
 
 /// Sends a command that can be repeated safely to one node. Then sends `poll` on the same connection,
-/// every millisecond, until a reply is the bulk string `done`.
+/// every millisecond, until `is_done` accepts a reply.
 pub async fn ask_and_poll(
     server: &Server,
     (host, port): (String, u16),
     db: u16,
     command: &OwnedArgs,
-    (poll, done): (&OwnedArgs, &'static str),
+    (poll, is_done): (&OwnedArgs, IsDone),
 ) -> CommandResult {
     let mut bytes = Vec::new();
     write_command(&mut bytes, poll.view().iter());
     let request =
-        Request { poll: Some((bytes, done)), ..Request::new(server, db, &command.view()) };
+        Request { poll: Some((bytes, is_done)), ..Request::new(server, db, &command.view()) };
     ask(server, &MigrateTarget { host, port }, &request).await.map(drop)
 }
 
+type IsDone = fn(&Server, &[u8]) -> bool;
+
 struct Request {
     bytes: Vec<u8>,
-    /// The encoded command that follows until the reply is this one.
-    poll: Option<(Vec<u8>, &'static str)>,
+    /// The encoded command that follows until the function accepts a reply.
+    poll: Option<(Vec<u8>, IsDone)>,
     /// The number of commands that precede the query.
     preamble_count: usize,
     /// The limit for the reply.
@@ -193,8 +195,8 @@ async fn ask(
         };
         let Request { bytes, poll, preamble_count, time_limit } = request;
         let mut result = connection.query(bytes, *preamble_count, bytes_max, *time_limit).await;
-        while let Some((poll, done)) = poll
-            && result.as_ref().is_ok_and(|reply| reply != done.as_bytes())
+        while let Some((poll, is_done)) = poll
+            && result.as_ref().is_ok_and(|reply| !is_done(server, reply))
         {
             tokio::time::sleep(POLL_INTERVAL).await;
             result = connection.query(poll, 0, bytes_max, *time_limit).await;

@@ -334,6 +334,9 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 return Err(CommandError::InvalidPayload(error.to_string()));
             }
         };
+    // If this expires the key, its deletion must precede the command in the log.
+    let (old_kind, was_blessed) =
+        cx.ks.peek(&key).map(|old| (old.kind(), old.is_blessed())).unzip();
     if expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at)) {
         if cx.ks.delete(&key) {
             cx.ks.propagate_as_delete(&key);
@@ -346,9 +349,7 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         let is_portable = rdb::is_portable(args.at(3)) && *payload == *args.at(3);
         propagate_restore(cx, args, &entry, (is_portable, options.is_absolute));
-        let old = cx.ks.peek(&key);
-        let old_kind = old.map(|old| old.kind());
-        entry.set_blessed(options.no_evict || old.is_some_and(|old| old.is_blessed()));
+        entry.set_blessed(options.no_evict || was_blessed == Some(true));
         cx.ks.remove_silently(&key);
         cx.ks.insert_entry(&key, entry);
         if has_member_ttls {

@@ -286,14 +286,14 @@ fn store_and_propagate(
         return;
     }
     set(cx);
-    cx.ks.changed(key, NotifyClass::STRING, event, 1);
     let new_expiry = match expiry {
         Expiry::At(at) => Some((Some(at), "expire")),
         Expiry::Persist => Some((None, "persist")),
         _ => None,
     };
-    if let Some((new_expiry, event)) = new_expiry {
-        cx.ks.set_expiry(key, new_expiry);
+    new_expiry.iter().for_each(|(expiry, _)| _ = cx.ks.set_expiry(key, *expiry));
+    cx.ks.changed(key, NotifyClass::STRING, event, 1);
+    if let Some((_, event)) = new_expiry {
         cx.ks.notify(NotifyClass::GENERIC, event, key);
     }
     cx.ks.propagate_as(|cmd| {

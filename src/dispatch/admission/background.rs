@@ -54,8 +54,10 @@ impl BackgroundWriter {
             Self::Expiry => for_deletions,
             // `replica-ignore-maxmemory` decides for a replica, and import mode acts as `noeviction`.
             Self::Eviction => for_deletions | R::REPLICA | R::PRIMARY_DOWN | R::IMPORT_MODE,
-            Self::SharedFunctions => for_clients | R::FEW_REPLICAS | R::IMPORT_MODE,
-            Self::SearchCatalog | Self::FeedDelivery => for_clients | R::IMPORT_MODE,
+            Self::SharedFunctions | Self::FeedDelivery => {
+                for_clients | R::FEW_REPLICAS | R::IMPORT_MODE
+            }
+            Self::SearchCatalog => for_clients | R::IMPORT_MODE,
             Self::IndexTimer => harmless | R::IMPORT_MODE,
         }
     }
@@ -86,7 +88,7 @@ mod tests {
                     &[Expiry, SharedFunctions, SearchCatalog, FeedDelivery, IndexTimer]
                 }
                 "RECOVERY" => &[SharedFunctions, SearchCatalog, FeedDelivery, IndexTimer],
-                "FEW_REPLICAS" => &[SearchCatalog, FeedDelivery, IndexTimer],
+                "FEW_REPLICAS" => &[SearchCatalog, IndexTimer],
                 "MEMORY" | "PERSISTENCE" | "BUSY_SCRIPT" => &[IndexTimer],
                 "IMPORT_MODE" => &[Expiry],
                 "SNAPSHOT" | "INDEXING" | "OUTBOX" | "GENERAL_PATH" => &[],

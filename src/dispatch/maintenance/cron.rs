@@ -65,7 +65,9 @@ impl Executor {
         let server = self.server.clone();
         server.engine.store.trim_recent_expiries();
         let is_disabled = !server.debug.active_expire.load(Ordering::Relaxed)
-            || !self.may_write(BackgroundWriter::Expiry);
+            || !self.may_write(BackgroundWriter::Expiry)
+            || server.config.change_feed.is_set()
+                && !self.may_write(BackgroundWriter::FeedDelivery);
         if is_disabled || !self.enter_batch() {
             return;
         }
@@ -84,8 +86,11 @@ impl Executor {
                 cycle.examined += self.cron.volatile.get(home).copied().unwrap_or_default();
             }
             while !finished && self.is_in_batch() {
-                // Skip a busy shard. The commands that use it expire keys lazily.
-                if !server.engine.store.shards.try_lock(&mut self.held, shard) {
+                // Skip a busy shard. The commands that use it expire keys lazily. Like other writers,
+                // expiry waits for a change feed that is behind.
+                if server.engine.store.outboxes.has_backpressure()
+                    || !server.engine.store.shards.try_lock(&mut self.held, shard)
+                {
                     break;
                 }
                 let swept = self.keyspace(0).active_expire_step(shard);

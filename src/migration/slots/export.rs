@@ -93,6 +93,8 @@ enum ExportError {
     ColdRead(tsubame_storage::tier::ColdReadError),
     #[error("A change feed is defined, and the target is not a Tsubame server")]
     ForeignTarget,
+    #[error("A change feed has not delivered a flush yet")]
+    UndeliveredFlush,
     #[error("Slots are no longer owned by myself")]
     NotOwner,
     #[error("Unpaused before migration completed (migration may have succeeded with lost writes)")]
@@ -365,8 +367,12 @@ impl Export {
         })
     }
 
-    /// Fails if the target would ignore change feeds.
+    /// Fails if the target would ignore change feeds, or could deliver a flush before the earlier
+    /// changes of other slots.
     fn check_feed_target(&self) -> Result<(), ExportError> {
+        if self.sent_records.has_flush() {
+            return Err(ExportError::UndeliveredFlush);
+        }
         let has_feeds =
             self.server.config.change_feed.is_set() || self.sent_records.streams().next().is_some();
         let is_tsubame = self.server.cluster.iter().all(|it| it.is_tsubame(&self.job.target));

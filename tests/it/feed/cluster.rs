@@ -1,5 +1,7 @@
 //! Feeds whose keys and stream are on different nodes.
 
+use std::collections::BTreeSet;
+
 use super::{block_stream, define, entries, run, take, values};
 use crate::cluster::nodes::{call_node, form_cluster, node_text, wait_for_cluster};
 use crate::migration::slots::{
@@ -8,7 +10,7 @@ use crate::migration::slots::{
 use crate::strong::Cluster;
 use crate::support::commands::call;
 use crate::support::feed::{stat, wait_for_delivery};
-use crate::support::{Server, wait_until};
+use crate::support::{Reply, Server, wait_until};
 use crate::tools::cluster::{address, finish, spawn};
 
 const FEED: &[&str] = &["--change-feed", "feed"];
@@ -44,6 +46,50 @@ fn undelivered_records_move_with_their_slot() {
     wait_for_delivery(writer);
     run(reader, "INCR {b}n; DEL feed");
     assert_eq!(values(reader), ["1", "2", "3"]);
+}
+
+/// Regression test: the source also reported the keys that it had not deleted yet.
+#[test]
+fn keys_that_expire_during_a_migration_are_reported_once() {
+    let [source, target, _] = &start_nodes();
+    let (writer, reader) = (&mut source.client(), &mut target.client());
+    let script = "local count = 0 for n = 1, 12000 do \
+                  count = count + (redis.pcall('SET', n, n, 'PX', 300 + n % 2000).ok and 1 or 0) \
+                  end return count";
+    let (count, id) = (writer.call(&["EVAL", script, "0"]), node_text(target, "CLUSTER MYID"));
+    ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 5400 NODE {id}"));
+    await_state(source, "success");
+    wait_until("all have expired", || call(writer, "DBSIZE") + &call(reader, "DBSIZE") == ":0:1");
+    wait_for_delivery(writer);
+    let expired = entries(reader).into_iter().filter(|entry| entry.text("event") == "expired");
+    let ids = BTreeSet::from_iter(expired.map(|entry| entry.text("id")));
+    assert_eq!(Reply::Int(ids.len() as i64), count);
+}
+
+#[test]
+fn migration_fails_while_a_flush_is_undelivered() {
+    let [source, target, _] = &start_nodes();
+    block_stream(&mut target.client());
+    ok(source, "FLUSHALL");
+    migrate(source, target);
+    await_state(source, "failed");
+    assert!(last_migration(source).contains("flush"), "{}", last_migration(source));
+}
+
+/// The node timeout is too long to end the wait for the replica.
+#[test]
+#[ignore = "slow"]
+fn neither_mass_expiry_nor_a_stopped_replica_makes_a_node_drop_changes() {
+    let [first, second, _] = &start_nodes();
+    let (writer, replica) = (&mut first.client(), replica_of(second, &[OPTIONS, FEED].concat()));
+    assert_eq!(define(writer, "feed events=expired maxbytes=1mb"), "+OK");
+    run(writer, "CONFIG SET string-compression no; DEBUG SET-ACTIVE-EXPIRE 0");
+    (0..2500).for_each(|n| run(writer, &format!("SETRANGE {{b}}{n} 60000 x; PEXPIRE {{b}}{n} 1")));
+    replica.while_stopped(|| {
+        run(writer, "DEBUG SET-ACTIVE-EXPIRE 1");
+        wait_until("all have expired", || call(writer, "DBSIZE") == ":0");
+    });
+    assert_eq!(stat(writer, "dropped"), "0");
 }
 
 #[test]

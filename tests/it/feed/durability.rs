@@ -96,6 +96,15 @@ fn records_of_a_removed_feed_are_still_delivered() {
 }
 
 #[test]
+fn record_of_a_missing_database_is_kept_and_reported() {
+    let mut server = Server::start(&[RDB, &["--change-feed", "feed db=9"]].concat());
+    run(&mut server.client(), "SELECT 9; SET feed not-a-stream; SET k v");
+    run(&mut server.client(), "SELECT 9; MULTI; DEL k feed; CLIENT PAUSE 60000 WRITE; EXEC");
+    server.restart(&["--databases", "4"]);
+    wait_until("the delivery fails", || stat(&mut server.client(), "status") == "failing");
+}
+
+#[test]
 #[ignore = "needs redis-server and valkey-server"]
 fn peers_follow_and_load_a_server_with_a_feed() {
     for (binary, identity) in [(redis(), &[][..]), (valkey(), AS_VALKEY)] {

@@ -46,6 +46,13 @@ fn entries_have_the_new_value_or_the_last_one() {
                     "del key=j type=ReJSON-RL value=[1,2]",
                 ],
             ),
+            (
+                "INCREX n PXAT 9000000000000; DEL n",
+                &[
+                    "incrby key=n type=string expires=9000000000000 value=1",
+                    "del key=n type=string expires=9000000000000 value=1",
+                ],
+            ),
             ("RPUSH l a", &["rpush key=l type=list omitted=type"]),
             ("VADD v VALUES 1 1 a", &["vadd key=v type=vectorset omitted=type"]),
             ("SETRANGE big 65536 x", &["setrange key=big type=string omitted=size"]),
@@ -61,12 +68,19 @@ fn expired_keys_and_fields_have_their_last_values() {
     let server = start(&["--change-feed", "feed events=expired,hexpired"]);
     let client = &mut server.client();
     run(client, "DEBUG SET-ACTIVE-EXPIRE 0");
-    for removal in ["GET k", "SET k new", "DEL k", "SCAN 0", "KEYS *", "RANDOMKEY", "RPUSH k a"] {
+    for removal in
+        ["GET k", "SET k new", "DEL k", "SCAN 0", "RANDOMKEY", "RPUSH k a", "SUNIONSTORE k none"]
+    {
         run(client, &format!("DEL k; SET k last PX 1; DEBUG SLEEP 0.003; {removal}; EXISTS k"));
         let entries = take(client);
         let is_last = |it: &str| it.starts_with("expired key=k ") && it.ends_with(" value=last");
         assert!(matches!(&entries[..], [entry] if is_last(entry)), "{removal}: {entries:?}");
     }
+    run(client, "HSET k a 1; HPEXPIRE k 30 FIELDS 1 a; PEXPIRE k 1; DEBUG SLEEP 0.04");
+    run(client, "DEBUG SET-ACTIVE-EXPIRE 1");
+    wait_until("the hash expires", || call(client, "XLEN feed") != ":0");
+    assert!(take(client)[0].starts_with("expired key=k type=hash "));
+    run(client, "DEBUG SET-ACTIVE-EXPIRE 0");
     let expire_field = "HSET h a old b kept; HPEXPIRE h 1 FIELDS 1 a; DEBUG SLEEP 0.003";
     for removal in ["HSET h a new", "HINCRBY h a 1", "HDEL h a", "DEBUG SET-ACTIVE-EXPIRE 1"] {
         run(client, &format!("{expire_field}; {removal}"));

@@ -50,6 +50,36 @@ fn sort_stores_the_same_list_on_a_replica_if_a_field_has_expired() {
     }
 }
 
+/// Regression test: the deletion of the expired key followed the command in the log.
+#[test]
+fn key_that_is_restored_over_an_expired_one_reaches_the_replica() {
+    let (primary, replica) = (start("1"), start("1"));
+    replicaof(&replica, &primary);
+    wait_for(&replica, &primary);
+    let client = &mut primary.client();
+    assert_replies(client, &[("DEBUG SET-ACTIVE-EXPIRE 0", "+OK"), ("SET k new", "+OK")]);
+    let Reply::Bulk(payload) = client.call(&["DUMP", "k"]) else { panic!("expected a payload") };
+    assert_replies(client, &[("SET k old PX 1", "+OK"), ("DEBUG SLEEP 0.003", "+OK")]);
+    client.call(&[&b"RESTORE"[..], b"k", b"600000", &payload, b"REPLACE"]);
+    wait_for(&replica, &primary);
+    assert_replies(&mut replica.client(), &[("GET k", "\"new\"")]);
+}
+
+/// A replica keeps a stale bound for the earliest expiry time in a large hash.
+#[test]
+fn exec_succeeds_on_a_replica_after_a_field_has_expired() {
+    let (primary, replica) = (start("1"), start("1"));
+    replicaof(&replica, &primary);
+    wait_for(&replica, &primary);
+    let script = "for n = 1, 5000 do redis.call('HSET', 'h', n, n) end \
+                  redis.call('HEXPIRE', 'h', 600, 'FIELDS', 1, 1) \
+                  redis.call('HPEXPIRE', 'h', 5, 'FIELDS', 1, 2)";
+    primary.client().call(&["EVAL", script, "1", "h"]);
+    wait_until("the field is deleted", || info(&mut primary.client(), "expired_subkeys") == "1");
+    wait_for(&replica, &primary);
+    assert_replies(&mut replica.client(), &[("WATCH h", "+OK"), ("MULTI", "+OK"), ("EXEC", "[]")]);
+}
+
 #[test]
 fn promoted_replica_keeps_its_local_writes_in_the_aof() {
     let options = ["--appendonly", "yes", "--replica-read-only", "no"];

@@ -98,6 +98,11 @@ impl Outboxes {
         self.has_backpressure.load(Relaxed)
     }
 
+    /// Returns `true` if an outbox has used a quarter of its room.
+    pub fn is_filling_up(&self) -> bool {
+        self.largest_bytes.load(Relaxed) > BYTES_MAX / 4
+    }
+
     /// Calls `f` with the outbox of a stream, which is created if necessary.
     pub fn with<R>(&self, db: u16, stream: &[u8], f: impl FnOnce(&mut Outbox) -> R) -> R {
         f(self.state.lock().outbox(db, stream))
@@ -317,6 +322,12 @@ impl SavedRecords {
     /// Returns the streams that have any.
     pub fn streams(&self) -> impl Iterator<Item = &StreamName> {
         self.0.iter().map(|(stream, _)| stream)
+    }
+
+    /// Returns `true` if one of the records is a `flush` marker.
+    pub fn has_flush(&self) -> bool {
+        let mut records = self.0.iter().flat_map(|(_, records)| records).map(|it| Record(it));
+        records.any(|record| record.slot().is_none() && !record.is_gap())
     }
 
     /// Returns the encoded messages that add the records.

@@ -88,6 +88,10 @@ impl Keyspace<'_> {
     #[inline(never)]
     fn capture_for_feeds(&mut self, key: &Key<'_>, event: &'static str, what: Contents<'_>) {
         debug_assert!(ChangeFeed::is_event(event), "a feed cannot select the event '{event}'");
+        // The new owner of a slot has the same keys, and reports their expiry.
+        if self.store.pending_deletion.contains(key.slot) {
+            return;
+        }
         let (feeds, db) = (self.store.config.change_feed.all(), self.db);
         for feed in feeds.iter().filter(|feed| feed.covers(db, key.bytes) && feed.selects(event)) {
             if self.is_capturing(feed)

@@ -190,7 +190,7 @@ impl Keyspace<'_> {
         self.delete_with_event(key, NotifyClass::GENERIC, "del")
     }
 
-    /// Like [`Keyspace::delete`], with another keyspace event. Change feeds still report `del`.
+    /// Like [`Keyspace::delete`], with another keyspace event. Change feeds do not use its name.
     #[inline]
     pub fn delete_with_event(
         &mut self,
@@ -200,7 +200,11 @@ impl Keyspace<'_> {
     ) -> bool {
         let db = self.db;
         let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return false };
-        self.capture_with(key, "del", Contents::Removed(&entry));
+        if self.store.config.change_feed.is_set() {
+            let has_expired = entry.expires_at_ms().is_some_and(|at| at <= self.now_ms);
+            let event = if has_expired { "expired" } else { "del" };
+            self.capture_with(key, event, Contents::Removed(&entry));
+        }
         let entry = self.save_for_undo(db, key, entry);
         self.effects.garbage.extend(entry);
         self.changed_without_capture(key, class, event, 1);

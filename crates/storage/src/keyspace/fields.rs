@@ -112,8 +112,8 @@ impl FieldExpiryIndex {
 
 impl Entry {
     /// Returns `false` if no field or member has expired after `since_ms` and by `now_ms`, not
-    /// counting deleted ones. A large or compact value is not examined: if it is due, active expiry
-    /// is about to change it anyway.
+    /// counting deleted ones. A large or compact value is judged by its earliest expiry time. If that
+    /// precedes `since_ms`, active expiry is about to change the value, or the time is a stale bound.
     #[inline]
     pub fn may_have_lost_element(&self, since_ms: u64, now_ms: u64) -> bool {
         let is_lost = |expiry: Option<u64>| expiry.is_some_and(|at| since_ms < at && at <= now_ms);
@@ -125,7 +125,7 @@ impl Entry {
                 Some(Obj::Set(set)) if set.len() <= STEP_FIELDS => {
                     set.entries().any(|(_, expiry)| is_lost(expiry))
                 }
-                _ => true,
+                _ => is_lost(self.min_field_expiry_ms()),
             }
     }
 }
@@ -322,8 +322,13 @@ impl Keyspace<'_> {
 
     fn expire_fields(&mut self, db: u16, key: &Key<'_>) {
         let (now_ms, is_logged) = (self.now_ms, self.effects.log.is_enabled);
-        if self.store.importing.contains(key.slot) {
-            // The source node of an importing slot expires its fields. Check again later.
+        let has_expired = |entry: &Entry| entry.expires_at_ms().is_some_and(|at| at <= now_ms);
+        // The source node of an importing slot expires its fields. A feed reports those of an expired
+        // key with that key.
+        if self.store.importing.contains(key.slot)
+            || self.store.config.change_feed.may_cover(key.bytes)
+                && self.db_for_key(db, key).find(key).is_some_and(|entry| has_expired(&entry))
+        {
             self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + 1000);
             return;
         }
