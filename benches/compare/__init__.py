@@ -13,7 +13,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TSUBAME = "Tsubame"
 # These columns are upper bounds and not peers, so a ratio below 1 is not listed as a loss.
-FIO, UNTIERED, ASYNC = BOUNDS = "fio", "Without a tier", "Tsubame, asynchronous"
+BOUNDS = "fio", "Without a tier", "Tsubame, asynchronous", "Without a feed"
+FIO, UNTIERED, ASYNC, NO_FEED = BOUNDS
 
 
 class BenchError(Exception):

@@ -1,4 +1,4 @@
-"""Runs the load generators `redis-benchmark` and `tsubame-bench`."""
+"""Runs the load generators `redis-benchmark` and `tsubame-bench`, and builds those in Go."""
 
 import json
 import re
@@ -8,7 +8,7 @@ from pathlib import Path
 from . import BenchError, tools
 from .machine import CPUS
 from .server import Server
-from .session import SIZES, Session
+from .session import SIZES, Session, Skipped
 
 CONNECTIONS = 50
 # The load generators get up to half of the CPUs. The count divides the number of connections.
@@ -48,6 +48,19 @@ def run_tsubame_bench(session: Session, server: Server, *options, timeout=TIMEOU
     if report["all"]["count"] == 0:
         raise BenchError(f"{server.name} completed no requests")
     return report
+
+
+def go_program(suite: str) -> Path:
+    return tools.TARGET / f"bench/{suite}-load"
+
+
+def build_go(suite: str) -> Path:
+    """Builds the load generator that a suite has beside its module."""
+    if not tools.on_path("go"):
+        raise Skipped("go not found")
+    tools.run("go", "build", "-o", go_program(suite), f"{suite}.go", "load.go",
+              cwd=Path(__file__).with_name("suites"))
+    return go_program(suite)
 
 
 def rates(servers: list[Server], send_load) -> dict[str, float]:

@@ -26,6 +26,7 @@ class Metric:
 METRICS = {
     "throughput": Metric("Throughput", "/s", higher_is_better=True),
     "cpu_us": Metric("CPU per request", "µs"),
+    "instructions": Metric("Work per request", "instructions"),
     "p99_ms": Metric("p99 latency", "ms"),
     "p999_ms": Metric("p99.9 latency", "ms"),
     "send_delay_ms": Metric("p99 delay of the load generator", "ms", is_compared=False),

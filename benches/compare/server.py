@@ -27,6 +27,8 @@ class Product:
     # Runs in the new process, before the program starts.
     prepare_process: Callable[[], None] | None = None
     config_file: Path | None = None
+    # A command that runs the program in its own process, such as Valgrind.
+    launcher: tuple = ()
 
     def with_options(self, *options, name: str | None = None) -> "Product":
         return replace(self, name=name or self.name, options=self.options + options)
@@ -44,7 +46,8 @@ class Server:
     def start(self, product: Product) -> None:
         self.product = product
         config = [product.config_file] if product.config_file else []
-        command = [product.program, *config, "--port", self.port, "--bind", "127.0.0.1"]
+        command = [*product.launcher, product.program, *config,
+                   "--port", self.port, "--bind", "127.0.0.1"]
         with self.log.open("w") as log:
             self.process = subprocess.Popen(
                 [str(arg) for arg in (*command, *product.options)], preexec_fn=product.prepare_process,

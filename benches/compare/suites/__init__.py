@@ -1,7 +1,7 @@
 """The suites, in the order of the report."""
 
-from . import (breadth, bullmq, cache, closed_loop, cluster, importing, json, latency, memory,
-               operations, probabilistic, search, search_shapes, sentinel, strong, tiered,
+from . import (breadth, bullmq, cache, closed_loop, cluster, feed, importing, json, latency,
+               memory, operations, probabilistic, search, search_shapes, sentinel, strong, tiered,
                time_series, vector_set)
 
 SUITES = {
@@ -18,6 +18,7 @@ SUITES = {
     "strong": strong.SUITE,
     "sentinel": sentinel.SUITE,
     "import": importing.SUITE,
+    "feed": feed.SUITE,
     "memory": memory.PER_ITEM,
     "memory-cases": memory.CASES,
     "json": json.SUITE,

@@ -74,13 +74,3 @@ func runClient(requests []string, reply string, start time.Time) (count int) {
 	}
 	return count
 }
-
-func bulk(text string) string {
-	return fmt.Sprintf("$%d\r\n%s\r\n", len(text), text)
-}
-
-func check(err error) {
-	if err != nil {
-		log.Fatal(err)
-	}
-}

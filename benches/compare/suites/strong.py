@@ -2,11 +2,10 @@
 
 import time
 from contextlib import ExitStack
-from pathlib import Path
 
 from .. import ASYNC, BenchError, etcd, generators, resp, tools
 from ..server import Product, Server, free_port, running, wait_until
-from ..session import Session, Skipped
+from ..session import Session
 from .cluster import SLOTS, Cluster
 from .suite import Suite
 
@@ -17,7 +16,7 @@ VALUE = "x" * 16
 SECONDS = 2
 ETCD_REQUESTS = 20_000
 NODE_TIMEOUT_MS = 3000
-GENERATOR = tools.TARGET / "bench/strong-load"
+GENERATOR = generators.go_program("strong")
 
 WAIT = "Valkey with WAIT 2"
 # The cells of each baseline, with the options of the load generator.
@@ -37,9 +36,7 @@ FAILOVER = "Write outage after kill -9 of the primary"
 
 
 def run(session: Session) -> None:
-    if not tools.on_path("go"):
-        raise Skipped("go not found")
-    tools.run("go", "build", "-o", GENERATOR, Path(__file__).with_suffix(".go"))
+    generators.build_go("strong")
     strong = session.tsubame.with_options("--cluster-consistency", "strong")
     baselines = [session.tsubame.with_options(name=ASYNC)]
     baselines += [peer.with_options(name=WAIT) for peer in session.peers if peer.name == "Valkey"]
