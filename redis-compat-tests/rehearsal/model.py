@@ -52,6 +52,8 @@ class Promises:
         self.errors: dict[str, Periods] = {}
         # Writes in these periods may not have reached the replica that replaces a killed primary.
         self.unreplicated = Periods()
+        # A restore needs a target without a change feed, which misses the keys that expire by then.
+        self.uncaptured = Periods()
 
     def allow(self, pattern: str):
         return self.errors.setdefault(pattern, Periods()).open()
@@ -130,6 +132,99 @@ class Message(str):
         self.received += 1
         require(self.received <= self.sent,
                 f"{self!r:.40} was sent {self.sent} time(s), and received {self.received} times")
+
+
+class FeedCopy:
+    """The keys of one writer, rebuilt from a change feed.
+
+    A string, or the field `last` of a hash, has the value that `write` provides. Strings are
+    removed only by expiry, and hashes only by `DEL`.
+    """
+
+    EVENTS = ("set", "string"), ("expired", "string"), ("hset", "hash"), ("del", "hash")
+
+    def __init__(self, promises: Promises, is_cluster: bool):
+        self.promises, self.is_cluster = promises, is_cluster
+        self.values: dict[str, dict | str] = {}
+        # The Unix time at which each string expires.
+        self.expiries: dict[str, float] = {}
+        # Each value that was sent, with the number of its write.
+        self.writes: dict[str, tuple[Message, int]] = {}
+        # The values of acknowledged, durable writes that have not arrived yet.
+        self.awaited: set[str] = set()
+        # For each key, the number of the last write that has arrived.
+        self.arrived: dict[str, int] = {}
+        # For each key, the number of the last write that a failover may have lost. Its entry can
+        # arrive nevertheless, so the copy can differ until a later write arrives.
+        self.doubtful: dict[str, int] = {}
+        # The keys whose expiry may have been lost, and can then happen again.
+        self.may_expire_again: set[str] = set()
+        # The stream ID and the fields of the first entry with each `id`.
+        self.entries: dict[str, tuple] = {}
+
+    @contextmanager
+    def write(self, key: str, text: str):
+        """Provides a new value, which the block must write."""
+        start, number = time.time(), len(self.writes) + 1
+        value = Message(f"{key} {number} {text}")
+        self.writes[value] = value, number
+        with self.change(key):
+            yield value
+        if self.promises.is_durable(start):
+            self.awaited.add(value)
+
+    @contextmanager
+    def change(self, key: str):
+        start = time.time()
+        try:
+            yield
+        finally:
+            if not self.promises.is_durable(start):
+                self.doubtful[key] = len(self.writes)
+
+    def apply(self, entry: bytes, fields: dict[str, str]) -> None:
+        """Takes an entry of the stream. A consumer can read the same one again."""
+        require((fields.get("event"), fields.get("type")) in self.EVENTS,
+                f"unexpected entry {entry}: {fields}")
+        if first := self.entries.get(fields["id"]):
+            require(first[1] == fields and (first[0] == entry or self.is_cluster),
+                    f"entry {entry} with {fields} has the id of {first}")
+            return
+        self.entries[fields["id"]] = entry, fields
+        hash_fields = {name[2:]: value for name, value in fields.items() if name.startswith("f:")}
+        apply = self.store if fields["event"] in ("set", "hset") else self.remove
+        apply(fields["key"], fields.get("value", hash_fields), fields)
+
+    def store(self, key: str, value: dict | str, fields: dict[str, str]) -> None:
+        text = value if isinstance(value, str) else value.get("last", "")
+        require(text in self.writes and text.startswith(f"{key} "), f"nobody has written {fields}")
+        message, number = self.writes[text]
+        message.receive()
+        require(number >= self.arrived.get(key, 0), f"{fields} arrived after a later write")
+        self.values[key], self.arrived[key] = value, number
+        if isinstance(value, str):
+            require("expires" in fields, f"{fields} lacks the expiry time")
+            self.expiries[key] = int(fields["expires"]) / 1000
+        self.awaited.discard(text)
+        if number > self.doubtful.get(key, math.inf):
+            del self.doubtful[key]
+
+    def remove(self, key: str, value: dict | str, fields: dict[str, str]) -> None:
+        last, at = self.values.pop(key, None), int(fields["time"]) / 1000
+        is_repeated = last is None and key in self.may_expire_again and value in self.writes
+        require(value == last or is_repeated or key in self.doubtful,
+                f"the last value was {last}, but the entry is {fields}")
+        if fields["event"] == "expired":
+            require(at >= self.expiries.get(key, 0), f"{fields} expired too early")
+            if not self.promises.is_durable(at) or self.promises.uncaptured.any_since(at):
+                self.may_expire_again.add(key)
+
+    def agrees(self, key: str, value: dict | str | None) -> bool:
+        """Returns whether the server may have this value once all entries have been applied."""
+        expiry = self.expiries.get(key)
+        is_uncaptured = (value is None and expiry is not None
+                         and self.promises.uncaptured.any_since(expiry - EXPIRY_TOLERANCE_SECONDS))
+        return value == self.values.get(key) or key in self.doubtful or is_uncaptured
 
 
 def keeps_growing(samples: list[int], tolerance: float) -> bool:

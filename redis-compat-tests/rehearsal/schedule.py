@@ -58,7 +58,7 @@ class Rehearsal:
 
     def perform_all(self) -> None:
         for name in ("start_on_redis", "migrate_from_redis", "create_indexes", "add_cache",
-                     "use_newer_commands", "limit_memory"):
+                     "use_newer_commands", "add_feed", "limit_memory"):
             self.perform(name)
         groups = [names for names in self.deployment.TASKS
                   if any(re.search(self.options.only, name.replace("_", " ")) for name in names)]

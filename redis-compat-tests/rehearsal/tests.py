@@ -5,7 +5,7 @@ import unittest
 from contextlib import suppress
 
 from . import Failure
-from .model import DISK_FULL, Message, Model, Promises, keeps_growing
+from .model import DISK_FULL, FeedCopy, Message, Model, Promises, keeps_growing
 
 
 class ModelTests(unittest.TestCase):
@@ -68,3 +68,57 @@ class ModelTests(unittest.TestCase):
         self.assertTrue(keeps_growing([1, 2, 3, 4, 5, 6], 1))
         self.assertFalse(keeps_growing([1, 1, 9, 9, 9, 9], 1))
         self.assertFalse(keeps_growing([1, 3, 1, 6, 1, 9], 1))
+
+
+class FeedCopyTests(unittest.TestCase):
+    def setUp(self):
+        self.promises = Promises()
+        self.copy = FeedCopy(self.promises, is_cluster=False)
+
+    def write(self) -> dict[str, str]:
+        """Returns the entry for a new value of a key that expires at once."""
+        with self.copy.write("key", "text") as value:
+            value.encode()
+        now = str(int(time.time() * 1000))
+        return {"id": value, "time": now, "event": "set", "key": "key", "type": "string",
+                "expires": now, "value": value}
+
+    def apply_write(self) -> dict[str, str]:
+        """Returns the entry for the expiry of the new value."""
+        self.copy.apply(b"1-0", fields := self.write())
+        return fields | {"id": "expiry", "event": "expired"}
+
+    def test_only_a_cluster_repeats_an_id(self):
+        self.copy.apply(b"1-0", fields := self.write())
+        self.copy.apply(b"1-0", fields)
+        self.assertRaises(Failure, self.copy.apply, b"2-0", fields)
+        self.copy.is_cluster = True
+        self.copy.apply(b"2-0", fields)
+        self.assertRaises(Failure, self.copy.apply, b"3-0", fields | {"id": "other"})
+
+    def test_every_write_must_arrive_in_order(self):
+        old, new = self.write(), self.write()
+        self.copy.apply(b"1-0", new)
+        self.assertEqual(self.copy.awaited, {old["value"]})
+        self.assertRaises(Failure, self.copy.apply, b"2-0", old)
+
+    def test_an_expiry_must_have_the_last_value(self):
+        self.assertRaises(Failure, self.copy.apply, b"2-0", self.apply_write() | {"value": "old"})
+
+    def test_a_key_expires_once(self):
+        self.copy.apply(b"2-0", expiry := self.apply_write())
+        self.assertRaises(Failure, self.copy.apply, b"3-0", expiry | {"id": "other"})
+
+    def test_only_a_restore_can_hide_an_expiry(self):
+        self.apply_write()
+        self.assertFalse(self.copy.agrees("key", None))
+        with self.promises.uncaptured.open():
+            self.assertTrue(self.copy.agrees("key", None))
+
+    def test_an_unreplicated_write_is_doubtful_until_the_next_one_arrives(self):
+        with self.promises.unreplicated.open():
+            self.apply_write()
+        self.assertTrue(self.copy.agrees("key", None))
+        self.promises.unreplicated.last_end -= 1
+        self.apply_write()
+        self.assertFalse(self.copy.agrees("key", None))

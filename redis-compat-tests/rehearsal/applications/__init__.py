@@ -2,6 +2,7 @@
 
 from .base import Endpoint, Fleet
 from .cache import Previews
+from .checkout import Checkout
 from .jobs import Jobs
 from .messaging import Chat, Orders
 from .publishing import Publishing
@@ -11,4 +12,5 @@ from .web import Catalog, Limits, Locks, Pages, Sessions
 # These start on Redis, after `Catalog`. The others run only between the migrations.
 PORTABLE = [Pages, Sessions, Locks, Limits, Chat, Orders, Jobs]
 
-__all__ = ["PORTABLE", "Catalog", "Endpoint", "Fleet", "Jobs", "Previews", "Publishing", "Search"]
+__all__ = ["PORTABLE", "Catalog", "Checkout", "Endpoint", "Fleet", "Jobs", "Previews", "Publishing",
+           "Search"]

@@ -97,14 +97,7 @@ class Orders(Application):
             self.fetch(consumer, count=3, block=10)
 
     def read(self, consumer: str, position: str, **options) -> list[bytes]:
-        try:
-            reply = self.client.xreadgroup(self.GROUP, consumer, {self.KEY: position}, **options)
-        except redis.ConnectionError:
-            # See findings/redis-py-dead-default-node.sh.
-            if isinstance(self.client, redis.RedisCluster):
-                self.client.replace_default_node()
-            raise
-        entries = reply[0][1] if reply else []
+        entries = read_group(self.client, self.GROUP, consumer, self.KEY, position, **options)
         for entry, fields in entries:
             order = fields.get(b"order", b"").decode()
             require(order in self.orders, f"entry {entry} has the fields {fields!r:.80}")
@@ -143,3 +136,15 @@ class Orders(Application):
         for _ in range(5):
             self.serial += 1
             self.request()
+
+
+def read_group(client, group: str, consumer: str, key: str, position: str, **options) -> list:
+    """Returns the entries that XREADGROUP reads from one stream."""
+    try:
+        reply = client.xreadgroup(group, consumer, {key: position}, **options)
+    except redis.ConnectionError:
+        # See findings/redis-py-dead-default-node.sh.
+        if isinstance(client, redis.RedisCluster):
+            client.replace_default_node()
+        raise
+    return reply[0][1] if reply else []

@@ -12,7 +12,9 @@ import redis
 from topology import TopologyError
 
 from .. import Failure, require
-from ..applications import PORTABLE, Catalog, Endpoint, Fleet, Previews, Publishing, Search
+from ..applications import (PORTABLE, Catalog, Checkout, Endpoint, Fleet, Previews, Publishing,
+                            Search)
+from ..applications.messaging import read_group
 from ..model import keeps_growing
 from ..site import Node, Site
 
@@ -125,6 +127,8 @@ class Deployment:
                 continue
             node.check_evictions()
             require(node.probe("/health"), f"/health fails on {node}")
+            if self.settings.get("change-feed"):
+                self.check_feed(node)
             is_primary = node.is_primary()
             require(node.probe("/primary") == is_primary, f"/primary is wrong on {node}")
             if is_primary:
@@ -135,6 +139,29 @@ class Deployment:
                 node.wait_for(master_link_status="up", replica_promotion_blocker="none")
         for node in self.site.nodes:
             require("panicked" not in node.log.read_text(), f"the log of {node} has a panic")
+
+    def check_feed(self, node: Node) -> None:
+        self.site.wait(f"the feed of {node} works", lambda: feed_info(node)["status"] == "ok")
+        info = feed_info(node)
+        require(not info["dropped"] and not info["trimmed_unread"], f"{node} lost changes: {info}")
+
+    def configure_feed(self, definition: str) -> None:
+        self.settings["change-feed"] = definition
+        for node in self.nodes:
+            node.configure("change-feed", definition)
+
+    def wait_for_feed(self) -> None:
+        for node in self.primaries():
+            self.site.wait(f"the outbox of {node} is empty", lambda: not feed_info(node)["pending"])
+
+    def run_on_key(self, *command, expect: str = "") -> None:
+        self.site.run("redis-cli", *self.site.tls, "-c", "-e", "-p", self.primary().port, *command,
+                      expect=expect)
+
+    def remove_newer_applications(self) -> None:
+        """Redis lacks their features. The feed stays defined, which must not disturb Redis."""
+        for kind in Search, Previews, Checkout:
+            self.fleet.remove(kind)
 
     def memory_used(self) -> int:
         """Returns the bytes that count towards maxmemory on the fullest primary."""
@@ -181,6 +208,12 @@ class Deployment:
     def use_newer_commands(self) -> None:
         self.fleet.add([Publishing], self.endpoint())
 
+    @task("change-feeds")
+    def add_feed(self) -> None:
+        """Follows the migration, because `tsubame import` refuses a target that has a feed."""
+        self.configure_feed(Checkout.FEED)
+        self.fleet.add([Checkout], self.endpoint())
+
     @task("moving")
     def remove_member_ttls(self) -> None:
         """Prepares the migration to Redis, which can neither load nor replicate these TTLs."""
@@ -192,8 +225,7 @@ class Deployment:
         site.documented("subexpiry")
         require(count_keys(), "INFO does not count the sets with member TTLs")
         for tag in Publishing.TAGS:
-            site.run("redis-cli", *site.tls, "-c", "-e", "-p", self.primary().port,
-                     *site.documented("spersist", tag, "members", len(members), *members))
+            self.run_on_key(*site.documented("spersist", tag, "members", len(members), *members))
         site.wait("no member has a TTL", lambda: not count_keys())
 
     @task("tuning")
@@ -261,7 +293,7 @@ class Deployment:
                 connection.connect((node.host, node.port))
                 require(connection.getpeercert(True) == issued, f"{node} has the old certificate")
 
-    @task("backup", "persistence")
+    @task("backup", "persistence", "change-feeds")
     def back_up_and_restore(self) -> None:
         """Takes a backup under load, and restores it into a new server with as much memory."""
         site, primary = self.site, self.primary()
@@ -273,26 +305,39 @@ class Deployment:
         self.verify_catalog(self.endpoint_at("server", [target.port]))
         indexes = sorted(target.client.execute_command("FT._LIST"))
         require(indexes == ["cities", "documents"], f"the backup has the indexes {indexes}")
+        # A restore refuses a target that has a feed. The feed then continues the restored stream.
+        target.configure("change-feed", Checkout.FEED)
+        target.client.hset(Checkout.CARTS[0], "last", "restored")
+        site.wait(f"the feed of {target} reaches the restored group", lambda: any(
+            fields.get("f:last") == "restored" for _, fields in read_group(
+                target.client, Checkout.GROUP, Checkout.CONSUMER, Checkout.STREAM, ">")))
         target.discard()
         shutil.rmtree(site.directory / "nightly")
         self.rewrite_aof(primary)
 
-    @task("backup", errors=("^BusyLoadingError",))
+    @task("backup", "change-feeds", errors=("^BusyLoadingError",))
     def undo_flushall(self) -> None:
         """Restores the continuous backup. The applications then expect all of their writes."""
         site = self.site
-        with self.fleet.stopped(self.endpoint):
+        with self.fleet.stopped(self.endpoint), self.fleet.promises.uncaptured.open():
+            self.wait_for_feed()
             # As in the guide. A restore may lack the writes of the last 100 ms.
             time.sleep(1)
             before = time.time()
             for node in self.primaries():
                 node.cli("flushall")
+            self.wait_for_feed()
+            self.run_on_key("xrange", Checkout.STREAM, "-", "+", expect="event\nflush")
+            # The target must have no feed, and no keys.
+            self.configure_feed("")
+            self.run_on_key("del", Checkout.STREAM)
             for node in self.primaries():
                 site.wait(f"{node} has uploaded that time", lambda: (
                     time.time() - node.info("backup")["backup_lag_seconds"] > before + 1))
             site.tsubame("backup list", self.backups, expect="can be restored", tls=False)
             site.tsubame("backup restore", self.backups, "--to", self.primary().address,
                          "--at", int(before * 1000), expect="Restored")
+            self.configure_feed(Checkout.FEED)
 
     @task()
     def run_undisturbed(self, until: float) -> None:
@@ -337,6 +382,10 @@ def in_parallel(action, nodes: list[Node]) -> None:
 
 def cache_info(node: Node) -> dict:
     return node.info("databases")[f"database_{Previews.DB}"]
+
+
+def feed_info(node: Node) -> dict:
+    return node.info("feeds")["feed_0"]
 
 
 def counted_memory(info: dict) -> int:

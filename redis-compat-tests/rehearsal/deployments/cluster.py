@@ -5,7 +5,7 @@ Only a killed primary loses acknowledged writes, and only those that its replica
 
 import time
 
-from ..applications import Endpoint, Jobs, Previews, Search
+from ..applications import Endpoint, Jobs, Previews
 from ..model import CLUSTER_DOWN, DEMOTED, DISCONNECTED, DISK_FULL, TRY_AGAIN
 from ..site import Node
 from .base import Deployment, in_parallel, task
@@ -100,8 +100,7 @@ class Cluster(Deployment):
 
     @task("moving", errors=FAILOVER)
     def migrate_to_redis(self) -> None:
-        self.fleet.remove(Search)
-        self.fleet.remove(Previews)
+        self.remove_newer_applications()
         # A Redis cluster has only database 0.
         for node in self.primaries():
             self.site.run("redis-cli", *self.site.tls, "-p", node.port, "-n", Previews.DB,

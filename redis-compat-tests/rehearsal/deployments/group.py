@@ -6,7 +6,7 @@ import subprocess
 from topology import HOST
 
 from .. import require
-from ..applications import Endpoint, Previews, Search
+from ..applications import Endpoint
 from ..applications.base import GROUP
 from ..model import DEMOTED, DISCONNECTED, NO_PRIMARY
 from ..site import Node
@@ -87,8 +87,7 @@ class Group(Deployment):
 
     @task("moving", "reference/moving")
     def migrate_to_redis(self) -> None:
-        self.fleet.remove(Search)
-        self.fleet.remove(Previews)
+        self.remove_newer_applications()
         with self.fleet.stopped(self.endpoint):
             primary, new = self.primary(), Node(self.site, {}, is_redis=True)
             primary.configure("rdb-format", "redis14")

@@ -1,6 +1,5 @@
 """One server with an AOF. No task loses an acknowledged write, because the machine never fails."""
 
-from ..applications import Previews, Search
 from ..model import DEMOTED, DISCONNECTED, DISK_FULL
 from ..site import Node
 from .base import Deployment, task
@@ -35,8 +34,7 @@ class Standalone(Deployment):
 
     @task("moving", errors=SWITCH)
     def migrate_to_redis(self) -> None:
-        self.fleet.remove(Search)
-        self.fleet.remove(Previews)
+        self.remove_newer_applications()
         self.replace_by(self.new_redis())
 
     @task("upgrades", errors=(DISCONNECTED,))
