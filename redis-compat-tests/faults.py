@@ -37,7 +37,8 @@ class Observer:
     """Runs a client program and collects its output."""
 
     def __init__(self, client: run.Client, directory: Path, port: int, mode: str = "faults",
-                 host: str = topology.HOST, stderr: int = subprocess.DEVNULL):
+                 host: str = topology.HOST, stderr: int = subprocess.DEVNULL,
+                 other_ports: tuple[int, ...] = ()):
         program = client.program[0]
         arguments = [str(directory / program) if "/" in program and not os.path.isabs(program) else program, *client.program[1:]]
         self.name = client.name
@@ -47,7 +48,8 @@ class Observer:
         self.longest = 0.0
         # Total length of all pauses over 0.25 s, summed over the writers, in seconds.
         self.downtime = 0.0
-        self.process = subprocess.Popen([*arguments, mode, host, str(port)], cwd=directory, text=True,
+        arguments += [mode, host, *map(str, (port, *other_ports))]
+        self.process = subprocess.Popen(arguments, cwd=directory, text=True,
                                         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=stderr,
                                         env={**os.environ, "NODE_NO_WARNINGS": "1"})
         self.thread = threading.Thread(target=self.listen)
@@ -58,9 +60,12 @@ class Observer:
             if line[0] == "-":
                 self.errors[line[1:].strip()[:150]] += 1
             elif line[0] == "+":
-                key, number = line[1:].split()
-                self.acknowledged[key].add(number)
-                self.record_write(key.rsplit(":", 1)[0])
+                self.record(line[1:])
+
+    def record(self, line: str) -> None:
+        key, number = line.split()
+        self.acknowledged[key].add(number)
+        self.record_write(key.rsplit(":", 1)[0])
 
     def record_write(self, writer: str) -> None:
         now = time.monotonic()
@@ -145,24 +150,34 @@ class Faults:
 
     def move(self) -> None:
         """Migrates a range of up to 1000 slots to another shard."""
-        first = self.random.randrange(16) * 1000
-        owner = next(shard for shard in range(PRIMARIES) if self.owns(self.primary(shard), first))
+        self.move_from(self.random.randrange(16) * 1000)
+
+    def move_from(self, first: int, shard: int | None = None, count: int = 1000) -> None:
+        """Migrates up to `count` slots to the shard, or to a random one."""
+        owner = self.owner(first)
         source = self.primary(owner)
         # Extend the range over the consecutive slots that the source owns.
-        last = first
-        while last < first + 999 and self.owns(source, last + 1):
-            last += 1
-        target = self.primary((owner + self.random.randrange(1, PRIMARIES)) % PRIMARIES)
+        last = min(first + count - 1, next(it[-1] for it in self.slots(source) if first in it))
+        if shard is None:
+            shard = (owner + self.random.randrange(1, PRIMARIES)) % PRIMARIES
+        target = self.primary(shard)
         reply = topology.command(self.servers[source].port, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", str(first), str(last),
                                   "NODE", self.ids[target])
         if reply != "+OK":
             raise topology.TopologyError(f"slot migration failed: {reply}")
         wait_until("the slots have moved", lambda: self.owns(target, first))
 
+    def owner(self, slot: int) -> int:
+        """Returns the shard that has the slot."""
+        return next(shard for shard in range(PRIMARIES) if self.owns(self.primary(shard), slot))
+
     def owns(self, node: int, slot: int) -> bool:
+        return any(slot in slots for slots in self.slots(node))
+
+    def slots(self, node: int) -> list[range]:
         line = next(line for line in self.nodes(node).splitlines() if "myself" in line)
         ranges = [part.split("-") for part in line.split()[8:] if part[0] != "["]
-        return any(int(part[0]) <= slot <= int(part[-1]) for part in ranges)
+        return [range(int(part[0]), int(part[-1]) + 1) for part in ranges]
 
     def run(self, rounds: int) -> None:
         for number in range(rounds):

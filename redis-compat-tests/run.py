@@ -7,6 +7,7 @@ Each directory in `clients/` is a program that uses a client's published package
     PROGRAM metrics HOST PORT ADMIN_PORT      compares Tsubame's `/metrics` with redis_exporter's output
     PROGRAM limits HOST PORT SEPARATE_PORT    runs a cache beside job queues, and on a separate server
     PROGRAM sentinel HOSTS PORT               writes to a replication group during faults; see sentinel.py
+    PROGRAM feed HOST PORT                    consumes a change feed or keyspace events; see feed/
 Transcripts are deterministic (the programs sort unordered replies and mask IDs), so those of the two servers
 must match line by line. The last line is {"step": "done"}.
 
@@ -41,7 +42,8 @@ CANDIDATE_OPTIONS = ("--threads", "4")
 MANY_WORKERS_CLIENT, MANY_WORKERS = "redis-py", ("--threads", "32")
 DEFAULT_MODES = ["single", "cluster", "traffic"]
 WITH_SENTINEL = [*DEFAULT_MODES, "sentinel"]
-ALL_MODES = [*DEFAULT_MODES, "recorded", "metrics", "limits", "sentinel"]
+WITH_FEED = [*WITH_SENTINEL, "feed"]
+ALL_MODES = [*DEFAULT_MODES, "recorded", "metrics", "limits", "sentinel", "feed"]
 
 
 @dataclass
@@ -86,12 +88,12 @@ CLIENTS = [
     Client("redis-cli", "redis-cli", ["redis-cli"], [], [sys.executable, "program.py"], ["single", "cluster"]),
     Client("redis-benchmark", "redis-benchmark", ["redis-benchmark"], [], [sys.executable, "program.py"],
            ["single", "cluster"]),
-    python_client("redis-py", WITH_SENTINEL),
-    node_client("ioredis", WITH_SENTINEL),
+    python_client("redis-py", WITH_FEED),
+    node_client("ioredis", WITH_FEED),
     node_client("node-redis", WITH_SENTINEL),
     go_client("go-redis-v7"),
     go_client("go-redis-v9", WITH_SENTINEL),
-    java_client("jedis", WITH_SENTINEL),
+    java_client("jedis", WITH_FEED),
     java_client("lettuce", WITH_SENTINEL),
     java_client("redisson", ["single", "cluster", "sentinel"]),
     rust_client("redis-rs", WITH_SENTINEL),
@@ -102,6 +104,7 @@ CLIENTS = [
     python_client("python-applications", ["single"]),
     python_client("python-search", ["recorded"]),
     python_client("django-redis", ["limits"]),
+    java_client("spring-session", ["feed"]),
     node_client("redis-rank", ["single"]),
     Client("sidekiq", "sidekiq", ["ruby", "sidekiq"], [], ["ruby", "program.rb"], ["single"]),
     Client("redis_exporter", "redis_exporter", ["python3", "go"],
@@ -393,6 +396,8 @@ def main() -> int:
                 limits(client, directory, candidate_path, options.cache, results)
     if "sentinel" in modes:
         run_sentinel(ready, candidate_path, options.cache, results)
+    if "feed" in modes:
+        run_feed(ready, candidate_path, options.cache, results)
     print(f"{results.passed} passed, {results.failed} failed, {results.skipped} skipped")
     return 1 if results.failed or not results.passed else 0
 
@@ -481,6 +486,22 @@ def run_sentinel(ready, candidate_path: Path, cache: Path, results: Results) -> 
     done = subprocess.run([sys.executable, HERE / "sentinel.py", "--server", candidate_path, "--cache", cache,
                            "--only", ",".join(names)], stdin=subprocess.DEVNULL)
     results.report("FAILED" if done.returncode else "ok", f"sentinel: {len(names)} clients", time.monotonic() - started)
+
+
+def run_feed(ready, candidate_path: Path, cache: Path, results: Results) -> None:
+    """Runs the package `feed` as a separate process, because it needs the packages of redis-py."""
+    if not (names := [client.name for client, _ in ready if "feed" in client.modes]):
+        return
+    if topology.which("redis-cli") is None:
+        results.report("skipped", "feed", reason="redis-cli not found")
+        return
+    redis_py = [client for client in CLIENTS if client.name == "redis-py"]
+    for _, directory in install_all(redis_py, cache, results):
+        started, python = time.monotonic(), directory.resolve() / "venv/bin/python"
+        done = subprocess.run([python, "-m", "feed", candidate_path, cache.resolve(), *names],
+                              cwd=HERE, stdin=subprocess.DEVNULL)
+        results.report("FAILED" if done.returncode else "ok", f"feed: {len(names)} clients",
+                       time.monotonic() - started)
 
 
 if __name__ == "__main__":

@@ -129,7 +129,7 @@ class Group:
 def call(node: topology.Server, *args: str) -> str | None:
     """Returns None if the node cannot answer now. A node closes connections when its role changes."""
     try:
-        reply = topology.command(PORT, *args, host=node.host)
+        reply = topology.command(node.port, *args, host=node.host)
     except (ConnectionError, ValueError):
         return None
     return None if reply.startswith("-") else reply

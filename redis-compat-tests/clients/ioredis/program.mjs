@@ -224,6 +224,32 @@ async function sentinel() {
   }
 }
 
-await { single, cluster, traffic, faults, sentinel }[mode]();
+// The consumer of the mode `feed`. See feed/consumers.py.
+async function feed() {
+  const r = new Cluster([{ host, port }]);
+  r.on("error", () => {}); // errors are counted per command
+  process.stdin.on("end", () => process.exit(0)).resume();
+  const read = async (start, ...options) => {
+    const reply = await r.xreadgroup(
+      "GROUP", "ioredis", "consumer", "COUNT", 200, ...options, "STREAMS", "changes", start);
+    return reply?.[0][1] ?? [];
+  };
+  for (;;) {
+    try {
+      const entries = await read("0");
+      for (const [position, words] of entries) {
+        const fields = words.flatMap((word, i) => (i % 2 ? [] : [[word, words[i + 1]]]));
+        console.log(`+${JSON.stringify([position, Object.fromEntries(fields)])}`);
+      }
+      if (entries.length) await r.xack("changes", "ioredis", ...entries.map((entry) => entry[0]));
+      else await read(">", "BLOCK", 1000);
+    } catch (error) {
+      console.log(`-${error.name}: ${JSON.stringify(error.message)}`);
+      await sleep(100);
+    }
+  }
+}
+
+await { single, cluster, traffic, faults, sentinel, feed }[mode]();
 console.log('{"step":"done"}');
 process.exit(0); // connections of the steps above may still be open

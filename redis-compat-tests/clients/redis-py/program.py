@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import json
 import os
 import sys
 import threading
@@ -298,5 +299,44 @@ def sentinel():
     os._exit(0)
 
 
-{"single": single, "cluster": cluster, "traffic": traffic, "faults": faults, "sentinel": sentinel}[mode]()
+def consume(r, recover=lambda: None):
+    """The consumer of the mode `feed`. See feed/consumers.py."""
+    def read(start, block=None):
+        reply = r.xreadgroup("redis-py", "consumer", {"changes": start}, count=200, block=block)
+        return reply[0][1] if reply else []
+
+    while True:
+        try:
+            if entries := read("0"):
+                for entry in entries:
+                    print(f"+{json.dumps(entry)}", flush=True)
+                r.xack("changes", "redis-py", *(position for position, _ in entries))
+            else:
+                read(">", block=1000)
+        except (redis.RedisError, redis.exceptions.RedisClusterException) as error:
+            print(f"-{type(error).__name__}: {str(error)!r}", flush=True)
+            recover()
+            time.sleep(0.1)
+
+
+def feed():
+    r = RedisCluster(host=host, port=port, decode_responses=True)
+    # XREADGROUP fails while the default node is down; see findings/redis-py-dead-default-node.sh.
+    threading.Thread(target=consume, args=[r, r.replace_default_node], daemon=True).start()
+    sys.stdin.read()
+    os._exit(0)
+
+
+def feed_sentinel():
+    sentinels = [(host, int(number)) for number in sys.argv[3:]]
+    # By default, a sentinel is retried several times before the next one is asked.
+    group = redis.Sentinel(sentinels, sentinel_kwargs={"retry": Retry(NoBackoff(), 0)})
+    r = group.master_for("mymaster", decode_responses=True)
+    threading.Thread(target=consume, args=[r], daemon=True).start()
+    sys.stdin.read()
+    os._exit(0)
+
+
+{"single": single, "cluster": cluster, "traffic": traffic, "faults": faults, "sentinel": sentinel,
+ "feed": feed, "feed-sentinel": feed_sentinel}[mode]()
 done()

@@ -288,6 +288,7 @@ public final class Program {
       case "cluster" -> cluster();
       case "faults" -> faults();
       case "sentinel" -> sentinel();
+      case "feed" -> FeedConsumer.run(new HostAndPort(host, port));
       default -> traffic();
     }
     System.out.println("{\"step\": \"done\"}");
