@@ -125,8 +125,8 @@ fn records_wait_for_the_replica_of_the_stream_and_survive_a_failover() {
     });
     wait_until("the key has moved", || call_node(&first_replica, "INCR {b}n") == ":2");
     wait_for_delivery(&mut first_replica.client());
-    let mut entries = entries(reader);
-    entries.dedup_by_key(|entry| entry.text("id"));
+    let (mut entries, mut ids) = (entries(reader), BTreeSet::new());
+    entries.retain(|entry| ids.insert(entry.text("id")));
     assert_eq!(Vec::from_iter(entries.iter().map(|it| it.text("value"))), ["1", "2"]);
 }
 

@@ -2,7 +2,7 @@
 
 use super::{define, entries, run, take};
 use crate::admin::http::AdminServer;
-use crate::support::commands::{assert_replies, call, info, start, wait_for_blocked};
+use crate::support::commands::{assert_replies, call, start, wait_for_blocked};
 use crate::support::feed::{stat, wait_for_delivery};
 use crate::support::lock_holder::{Holder, park, read, start_server};
 use crate::support::{Client, DEMOTE_ALL, Server, wait_until};
@@ -191,8 +191,8 @@ fn definitions_survive_a_rewrite_of_the_file() {
         "feed db=0 match=a* match=b#? events=set,del maxlen=7 maxbytes=1mb; two db=1 maxlen=9";
     assert_eq!(define(&mut server.client(), feeds), "+OK");
     run(&mut server.client(), "CONFIG REWRITE");
-    let path = info(&mut server.client(), "server", "config_file");
-    server.restart(&["--include", &path]);
+    // An option replaces the line with the same stream.
+    server.restart(&["--change-feed", "two db=1 maxlen=9"]);
     let expected = format!(r#"["change-feed", "{feeds}"]"#);
     assert_eq!(call(&mut server.client(), "CONFIG GET change-feed"), expected);
 }

@@ -11,6 +11,7 @@ use super::events::NotifyClass;
 use super::key::Key;
 use super::shard_data::ShardData;
 use super::view::Keyspace;
+use crate::feed::BATCH_BYTES;
 
 /// How a lookup treats an expired key or hash field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,7 +105,7 @@ impl Keyspace<'_> {
         let (now_ms, store) = (self.now_ms, self.store);
         let is_importing = |table| store.is_table_importing(shard, table);
         let data = self.shard_mut(shard);
-        let Some(KeyCursor { db, table, position }) = next_due_table(data, now_ms) else {
+        let Some(start @ KeyCursor { db, table, position }) = next_due_table(data, now_ms) else {
             data.expire_cursor.keys = KeyCursor::default();
             return (true, 0);
         };
@@ -124,6 +125,11 @@ impl Keyspace<'_> {
             let key = Key::new(entry.key_bytes());
             if self.is_in_other_transaction(key.id()) {
                 self.restore_entry(db, entry);
+                continue;
+            } else if self.effects.log.feed.len() > BATCH_BYTES {
+                // The records of a whole step may not fit in an outbox, so the next step continues here.
+                self.restore_entry(db, entry);
+                self.shard_mut(shard).expire_cursor.keys = start;
                 continue;
             }
             count += 1;
