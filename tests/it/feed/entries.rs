@@ -90,7 +90,7 @@ fn expired_keys_and_fields_have_their_last_values() {
 }
 
 #[test]
-fn blocked_consumer_receives_a_key_that_nobody_accesses() {
+fn blocked_consumer_receives_a_key_that_no_client_accesses() {
     let server = start(&["--change-feed", "feed match=cart:* match=hold:* events=expired"]);
     let (client, consumer) = (&mut server.client(), &mut server.client());
     run(client, "XGROUP CREATE feed g $ MKSTREAM");
