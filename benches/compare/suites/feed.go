@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"io"
 	"log"
 	"math/rand"
 	"net"
@@ -71,6 +72,8 @@ func runClosedLoop() map[string]float64 {
 
 // Measures from the scheduled time of each write, which avoids coordinated omission.
 func runOpenLoop() map[string]float64 {
+	// A thread in a blocking call must not keep the other one from running.
+	runtime.GOMAXPROCS(4)
 	schedule, at, random := make([]time.Duration, *writes), 0.01, rand.New(rand.NewSource(1))
 	for serial := range schedule {
 		at += random.ExpFloat64() / *rate
@@ -139,8 +142,16 @@ type client struct {
 func connect(request string) *client {
 	connection, err := net.Dial("tcp", *address)
 	check(err)
-	c := &client{input: bufio.NewReaderSize(connection, 1<<16)}
-	c.output = bufio.NewWriterSize(connection, 1<<16)
+	var socket io.ReadWriter = connection
+	if *rate > 0 {
+		// While the writer sleeps in system calls, Go polls its own sockets only every 10 ms.
+		file, err := connection.(*net.TCPConn).File()
+		check(err)
+		check(syscall.SetNonblock(int(file.Fd()), false))
+		socket = file
+	}
+	c := &client{input: bufio.NewReaderSize(socket, 1<<16)}
+	c.output = bufio.NewWriterSize(socket, 1<<16)
 	for _, command := range strings.Split(request, ";") {
 		words := strings.Fields(command)
 		c.request = append(c.request, fmt.Sprintf("*%d\r\n", len(words))...)
