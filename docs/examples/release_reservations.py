@@ -41,11 +41,6 @@ def release(server: redis.Redis, entry_id: str, entry: dict[str, str]) -> None:
 
 def main(url: str = "redis://127.0.0.1:6379") -> None:
     server = redis.from_url(url, decode_responses=True)
-    try:
-        server.xgroup_create(STREAM, GROUP, id="0", mkstream=True)
-    except redis.ResponseError as error:
-        if "BUSYGROUP" not in str(error):
-            raise
     # `0` reads the entries that were delivered but not acknowledged, and `>` waits for new ones.
     for start in itertools.cycle(["0", ">"]):
         try:
@@ -56,6 +51,11 @@ def main(url: str = "redis://127.0.0.1:6379") -> None:
         except (redis.ConnectionError, redis.TimeoutError) as error:
             print(f"Reconnecting: {error}", file=sys.stderr)
             time.sleep(1)
+        except redis.ResponseError as error:
+            # The group is missing at the first start, and after a flush.
+            if not str(error).startswith(("NOGROUP", "UNBLOCKED")):
+                raise
+            server.xgroup_create(STREAM, GROUP, id="0", mkstream=True)
 
 
 if __name__ == "__main__":

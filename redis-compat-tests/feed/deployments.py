@@ -15,8 +15,8 @@ from redis.retry import Retry
 from . import PREFIX, STREAM
 from .workload import TAGS, Workload
 
-OPTIONS = ("--threads", "2", "--change-feed", f"{STREAM} match={PREFIX}*", "--appendonly", "yes",
-           "--repl-diskless-sync-delay", "0")
+OPTIONS = ("--threads", "2", "--change-feed", f"{STREAM} match={PREFIX}* maxbytes=1gb",
+           "--appendonly", "yes", "--repl-diskless-sync-delay", "0")
 # The writer does not wait for a node that is down, so that it keeps writing to the others.
 NO_RETRY = {"retry": Retry(NoBackoff(), 0)}
 STREAM_SLOT = key_slot(STREAM.encode())

@@ -52,11 +52,23 @@ pub fn cron(executor: &mut Executor) {
     let server = executor.server.clone();
     let feeds = server.config.change_feed.all().clone();
     let is_defined = |it: &StreamName| feeds.iter().any(|feed| feed.has_stream(it.db, &it.key));
-    if server.engine.store.outboxes.tick(is_defined) {
+    let outboxes = &server.engine.store.outboxes;
+    if outboxes.tick(server.replication.is_replica(), is_defined) {
         server.post(executor.worker_id, Message::DeliverChanges);
     }
-    if feeds.is_empty() || !executor.enter_batch() {
+    let has_missing = outboxes.with_all(|all| all.iter().any(|outbox| outbox.is_missing));
+    if feeds.is_empty() && !has_missing || !executor.enter_batch() {
         return;
+    }
+    if has_missing && executor.may_write(BackgroundWriter::FeedDelivery) {
+        for stream in outboxes.take_missing() {
+            tracing::warn!(
+                "This primary does not define the change feed {stream}, and reports no changes"
+            );
+            executor.keyspace(0).capture_missing_feed(&stream);
+            executor.effects.log.end_transaction();
+        }
+        executor.commit();
     }
     for feed in feeds.iter().filter(|feed| feed.db < server.engine.store.databases()) {
         let key = Key::new(feed.stream.as_bytes());

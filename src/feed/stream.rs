@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 use tsubame_config::StreamLimits;
 use tsubame_storage::feed::Record;
 use tsubame_storage::keyspace::{FromConfig, Key, Keyspace, NotifyClass, Obj, ObjType};
-use tsubame_types::node_tiering::NodeLoader;
+use tsubame_types::node_tiering::{NodeLoader, TieredNodes};
 use tsubame_types::stream::{
     Field, RefPolicy, Stream, StreamId, StreamNodeLimits, TrimOptions, TrimStrategy,
 };
@@ -52,9 +52,10 @@ pub fn append<'r>(
         stats.unmeasured_bytes = left.unwrap_or(u64::MAX);
         left.is_none()
     });
-    let len_max = if must_measure { len_within(stream, limits) } else { limits.len };
+    let is_tiered = server.engine.store.is_tiered();
+    let len_max = if must_measure { len_within(stream, limits, is_tiered) } else { limits.len };
     // Removing whole nodes needs no read from tiered storage.
-    let (trimmed, unread) = trim(stream, len_max, server.engine.store.is_tiered());
+    let (trimmed, unread) = trim(stream, len_max, is_tiered);
     let len = stream.entries.metadata().len;
     if ks.is_logged() {
         for (id, record) in entries() {
@@ -68,10 +69,17 @@ pub fn append<'r>(
     if trimmed > 0 {
         ks.propagate_as(|args| args.arg("XTRIM").arg(key.bytes).arg("MAXLEN").number(len));
         ks.notify(NotifyClass::STREAM, "xtrim", key);
-        outboxes.with(db, key.bytes, |outbox| {
+        let first_loss = outboxes.with(db, key.bytes, |outbox| {
             outbox.stats.trimmed += trimmed;
             outbox.stats.trimmed_unread += unread;
+            (unread > 0 && outbox.stats.trimmed_unread == unread).then(|| outbox.stream.clone())
         });
+        if let Some(name) = first_loss {
+            tracing::warn!(
+                "The change feed {name} has trimmed entries that a consumer group has not read. \
+                 Raise its maxlen and maxbytes, or add consumers"
+            );
+        }
     }
     bless(ks, key);
     Ok(())
@@ -134,8 +142,10 @@ fn read_position(stream: &Stream) -> Option<(StreamId, u64)> {
 }
 
 /// Returns the length at which a stream meets both limits, if its entries are of average size.
-fn len_within(stream: &Stream, limits: StreamLimits) -> u64 {
-    let (len, bytes) = (stream.entries.metadata().len, stream.entries.heap_bytes(MEASURED_NODES));
+fn len_within(stream: &Stream, limits: StreamLimits, is_tiered: bool) -> u64 {
+    let stored_bytes = if is_tiered { stream.entries.stored_bytes() } else { 0 };
+    let bytes = stream.entries.heap_bytes(MEASURED_NODES) + stored_bytes;
+    let len = stream.entries.metadata().len;
     let fitting = u128::from(len) * u128::from(limits.bytes) / (bytes as u128).max(1);
     fitting.clamp(1, limits.len.into()) as u64
 }

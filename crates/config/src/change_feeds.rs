@@ -18,8 +18,9 @@ const FEEDS_MAX: usize = 16;
 
 const DEFAULT_LEN_MAX: u64 = 1_000_000;
 
-/// Without `maxbytes`, all streams together take at most 1/N of the memory limit.
-const DEFAULT_BYTES_DIVISOR: u64 = 4;
+/// Without `maxbytes`, all streams together take at most 1/N of the memory limit, or of tiered storage.
+/// A server that is 80% full has room for that.
+const DEFAULT_BYTES_DIVISOR: u64 = 8;
 const DEFAULT_BYTES_MAX: u64 = 1 << 30;
 
 /// A lower `maxbytes` is probably a number without its unit.
@@ -64,7 +65,7 @@ pub struct ChangeFeed {
 pub struct StreamLimits {
     /// In entries.
     pub len: u64,
-    /// The memory of the entries.
+    /// The size of the entries, in memory and in tiered storage.
     pub bytes: u64,
 }
 
@@ -267,12 +268,16 @@ impl Config {
             return StreamLimits { len: i64::MAX as u64, bytes: i64::MAX as u64 };
         };
         let default_bytes = || {
-            let limits = [self.maxmemory.get(), self.database_limits.get(db).quota];
-            // With tiered storage, the old entries leave memory.
-            let applies = |limit: &u64| *limit > 0 && self.tiered_storage_path.is_empty();
+            let limits = match self.tiered_storage_path.is_empty() {
+                true => [self.maxmemory.get(), self.database_limits.get(db).quota],
+                // The old entries leave memory.
+                false => {
+                    [self.tiered_storage_size.get(), DEFAULT_BYTES_MAX * DEFAULT_BYTES_DIVISOR]
+                }
+            };
             let share =
                 |limit: u64| (limit / DEFAULT_BYTES_DIVISOR / feeds.len() as u64).max(BYTES_MIN);
-            limits.into_iter().filter(applies).min().map_or(DEFAULT_BYTES_MAX, share)
+            limits.into_iter().filter(|limit| *limit > 0).min().map_or(DEFAULT_BYTES_MAX, share)
         };
         StreamLimits { len: feed.len_max, bytes: feed.bytes_max.unwrap_or_else(default_bytes) }
     }

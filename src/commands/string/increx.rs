@@ -291,7 +291,7 @@ fn store_and_propagate(
         Expiry::Persist => Some((None, "persist")),
         _ => None,
     };
-    new_expiry.iter().for_each(|(expiry, _)| _ = cx.ks.set_expiry(key, *expiry));
+    new_expiry.iter().for_each(|(expiry, _)| cx.ks.set_expiry(key, *expiry));
     cx.ks.changed(key, NotifyClass::STRING, event, 1);
     if let Some((_, event)) = new_expiry {
         cx.ks.notify(NotifyClass::GENERIC, event, key);

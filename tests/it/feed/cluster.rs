@@ -124,6 +124,8 @@ fn records_wait_for_the_replica_of_the_stream_and_survive_a_failover() {
         ok(&first_replica, "CLUSTER FAILOVER TAKEOVER");
     });
     wait_until("the key has moved", || call_node(&first_replica, "INCR {b}n") == ":2");
+    let moved = format!("-MOVED {SLOT} 127.0.0.1:{}", first_replica.port);
+    wait_until("the node of the stream knows that", || call(reader, "GET {b}n") == moved);
     wait_for_delivery(&mut first_replica.client());
     let (mut entries, mut ids) = (entries(reader), BTreeSet::new());
     entries.retain(|entry| ids.insert(entry.text("id")));

@@ -82,6 +82,20 @@ fn promoted_replica_appends_each_record_once() {
 }
 
 #[test]
+fn promotion_of_a_replica_without_the_feed_leaves_a_gap() {
+    let (primary, replica) = (Server::start(&[OPTIONS, FEED].concat()), Server::start(OPTIONS));
+    replicaof(&replica, &primary);
+    wait_for(&replica, &primary);
+    run(&mut primary.client(), "SET k v");
+    wait_until("the replica warns", || replica.log().contains("but this replica does not"));
+    let promoted = &mut replica.client();
+    assert_eq!(stat(promoted, "status"), "undefined");
+    run(promoted, "REPLICAOF NO ONE");
+    wait_until("the gap is appended", || call(promoted, "XLEN feed") == ":2");
+    assert_eq!(take(promoted), ["set key=k type=string value=v", "gap reason=undefined"]);
+}
+
+#[test]
 fn records_of_a_removed_feed_are_still_delivered() {
     let server = Server::start(FEED);
     let client = &mut server.client();

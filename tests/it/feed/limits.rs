@@ -3,7 +3,7 @@
 use super::{block_stream, entries, run, values};
 use crate::support::commands::{call, info, start};
 use crate::support::feed::{stat, wait_for_delivery};
-use crate::support::{Client, UNCOMPRESSED, wait_until};
+use crate::support::{Client, DEMOTE_ALL, UNCOMPRESSED, wait_until};
 
 fn number(client: &mut Client, name: &str) -> u64 {
     stat(client, name).parse().expect("a number")
@@ -52,7 +52,21 @@ fn feed_of_evicted_keys_neither_empties_its_cache_nor_is_evicted() {
     });
     let [keys, bytes] = ["DBSIZE", "MEMORY USAGE feed SAMPLES 0"]
         .map(|line| call(client, line)[1..].parse::<u64>().expect("a number"));
-    assert!(keys > 300 && (2 << 20..4 << 20).contains(&bytes), "{keys} keys, {bytes} bytes");
+    assert!(keys > 300 && (1 << 20..2 << 20).contains(&bytes), "{keys} keys, {bytes} bytes");
     assert!(number(client, "trimmed_unread") > 2000);
     assert!(values(client).iter().all(|value| value.len() == 10001));
+}
+
+/// Regression test: only the entries in memory counted, so the stream filled the device.
+#[test]
+fn entries_in_tiered_storage_count_towards_maxbytes() {
+    let server = start(&[DEMOTE_ALL, &["--change-feed", "feed"]].concat());
+    let client = &mut server.client();
+    for _ in 0..400 {
+        let value = Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(40_000));
+        client.call(&[&b"SET"[..], b"k", &value]);
+    }
+    wait_for_delivery(client);
+    // An eighth of the device holds 210 values.
+    assert!((100..230).contains(&entries(client).len()), "{}", call(client, "XLEN feed"));
 }

@@ -50,6 +50,10 @@ pub struct Outbox {
     pub has_sender: bool,
     /// The delivery task leaves the records alone until the next cron tick.
     pub is_postponed: bool,
+    /// A record has been added since the last cron tick.
+    has_new_records: bool,
+    /// This node has replicated the feed without defining it, so it reports no changes as a primary.
+    pub is_missing: bool,
     /// Why the last delivery has failed.
     pub error: Option<String>,
     pub stats: FeedStats,
@@ -160,12 +164,32 @@ impl Outboxes {
 
     /// Lets postponed deliveries continue, and forgets the empty outboxes that `is_defined` rejects.
     /// Returns `true` if the caller must start the delivery task.
-    pub fn tick(&self, is_defined: impl Fn(&StreamName) -> bool) -> bool {
+    pub fn tick(&self, is_replica: bool, is_defined: impl Fn(&StreamName) -> bool) -> bool {
         let mut state = self.state.lock();
-        state.outboxes.retain(|it| !it.is_empty() || it.has_sender || is_defined(&it.stream));
+        for outbox in &mut state.outboxes {
+            let is_active = std::mem::take(&mut outbox.has_new_records);
+            let is_missing =
+                !is_defined(&outbox.stream) && (outbox.is_missing || is_active && is_replica);
+            if is_missing && !outbox.is_missing {
+                tracing::warn!(
+                    "The primary has the change feed {}, but this replica does not",
+                    outbox.stream
+                );
+            }
+            outbox.is_missing = is_missing;
+        }
+        state.outboxes.retain(|it| {
+            !it.is_empty() || it.has_sender || it.is_missing || is_defined(&it.stream)
+        });
         state.outboxes.iter_mut().for_each(|outbox| outbox.is_postponed = false);
         self.publish(&mut state);
         state.claim_task()
+    }
+
+    /// Returns the streams of the feeds that are [missing](Outbox::is_missing), once.
+    pub fn take_missing(&self) -> Vec<StreamName> {
+        let take = |it: &mut Outbox| std::mem::take(&mut it.is_missing).then(|| it.stream.clone());
+        self.state.lock().outboxes.iter_mut().filter_map(take).collect()
     }
 
     pub fn reset_stats(&self) {
@@ -222,6 +246,8 @@ impl Outbox {
             progress_ms: 0,
             has_sender: false,
             is_postponed: false,
+            has_new_records: false,
+            is_missing: false,
             error: None,
             stats: FeedStats::default(),
             memory: TemporaryMemory::default(),
@@ -282,6 +308,7 @@ impl Outbox {
                     self.progress_ms = monotonic_ms();
                 }
                 self.bytes += memory_of(record.0);
+                self.has_new_records = true;
                 self.records.push_back((record.0.into(), offset));
             }
             Action::Remove(id) => {

@@ -9,7 +9,7 @@ use super::key::Key;
 use super::obj::{Obj, ObjType};
 use super::str_ref::StrRef;
 use super::view::Keyspace;
-use crate::feed::{Message, RecordWriter};
+use crate::feed::{Message, RecordWriter, StreamName};
 
 /// A larger value is omitted. Copying a growing value at each write would take quadratic time.
 const VALUE_BYTES_MAX: usize = 64 << 10;
@@ -44,12 +44,21 @@ impl Keyspace<'_> {
     ) {
         for feed in self.store.config.change_feed.all().iter().filter(|feed| is_affected(feed)) {
             if self.is_capturing(feed) && self.check_room(feed, 0) {
-                self.push_record(feed, None, event, |_, record| {
+                self.push_record((feed.db, feed.stream.as_bytes()), None, event, |_, record| {
                     field
                         .into_iter()
                         .for_each(|(name, value)| record.field(name, value.as_bytes()));
                 });
             }
+        }
+    }
+
+    /// Appends a gap to the stream of a feed that this node does not define.
+    pub fn capture_missing_feed(&mut self, stream: &StreamName) {
+        if stream.db < self.store.databases() {
+            self.push_record((stream.db, &stream.key), None, "gap", |_, record| {
+                record.field("reason", b"undefined")
+            });
         }
     }
 
@@ -98,10 +107,15 @@ impl Keyspace<'_> {
                 && !feeds.iter().any(|feed| feed.has_stream(db, key.bytes))
                 && self.check_room(feed, key.bytes.len() + VALUE_BYTES_MAX)
             {
-                self.push_record(feed, Some(key.slot), event, |ks, record| {
-                    record.field("key", key.bytes);
-                    ks.write_contents(record, key, what);
-                });
+                self.push_record(
+                    (feed.db, feed.stream.as_bytes()),
+                    Some(key.slot),
+                    event,
+                    |ks, record| {
+                        record.field("key", key.bytes);
+                        ks.write_contents(record, key, what);
+                    },
+                );
             }
         }
     }
@@ -120,22 +134,24 @@ impl Keyspace<'_> {
         outboxes.with(feed.db, stream, |outbox| outbox.stats.dropped += 1);
         if !has_gap {
             self.effects.log.feed.mark_gap();
-            self.push_record(feed, None, "gap", |_, record| record.field("reason", b"overflow"));
+            self.push_record((feed.db, feed.stream.as_bytes()), None, "gap", |_, record| {
+                record.field("reason", b"overflow")
+            });
         }
         false
     }
 
     fn push_record(
         &mut self,
-        feed: &ChangeFeed,
+        (db, stream): (u16, &[u8]),
         slot: Option<u16>,
         event: &str,
         write_rest: impl FnOnce(&Self, &mut RecordWriter<'_>),
     ) {
         let (id, mut message) = self.effects.log.feed.start_record();
-        Message::start_add(&mut message, feed.db, feed.stream.as_bytes());
+        Message::start_add(&mut message, db, stream);
         write_rest(self, &mut RecordWriter::start(&mut message, slot, id, (self.now_ms, event)));
-        self.effects.log.push_encoded_feed_message(feed.db, message);
+        self.effects.log.push_encoded_feed_message(db, message);
     }
 
     fn write_contents(&self, record: &mut RecordWriter<'_>, key: &Key<'_>, what: Contents<'_>) {
