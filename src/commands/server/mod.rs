@@ -6,6 +6,7 @@ mod commandlog;
 mod config;
 mod counts;
 mod debug;
+mod feed_records;
 mod flush;
 mod hotkeys;
 mod info;
@@ -34,6 +35,7 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     commandlog::COMMANDS,
     config::COMMANDS,
     debug::COMMANDS,
+    feed_records::COMMANDS,
     flush::COMMANDS,
     hotkeys::COMMANDS,
     info::COMMANDS,

@@ -14,7 +14,6 @@ mod propagate;
 mod range;
 mod read;
 mod reclaim;
-mod records;
 mod trim;
 
 use tsubame_base::protocol::{Reply, escape_arg};
@@ -36,7 +35,6 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     producer::COMMANDS,
     range::COMMANDS,
     read::COMMANDS,
-    records::COMMANDS,
     trim::COMMANDS,
 ];
 
