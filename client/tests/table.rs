@@ -264,6 +264,7 @@ const UNTYPED: &[(&str, &str)] = &[
     ("DUMP-DIGEST", "internal to servers"),
     ("DUMP-PIECES", "internal to servers"),
     ("RESTORE-PIECES", "internal to servers"),
+    ("XADD-RECORDS", "internal to servers"),
     ("SCAN", "see Client::scan"),
     ("SCRIPT", "container command"),
     ("SCRIPT DEBUG", "changes a shared connection"),

@@ -586,6 +586,7 @@ pub(crate) mod commands {
     pub(crate) static XACK: CommandInfo = CommandInfo { name: "XACK", encoded: b"$4\r\nXACK\r\n", words: 1, arity: -4, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static XACKDEL: CommandInfo = CommandInfo { name: "XACKDEL", encoded: b"$7\r\nXACKDEL\r\n", words: 1, arity: -6, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static XADD: CommandInfo = CommandInfo { name: "XADD", encoded: b"$4\r\nXADD\r\n", words: 1, arity: -5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static XADD_RECORDS: CommandInfo = CommandInfo { name: "XADD-RECORDS", encoded: b"$12\r\nXADD-RECORDS\r\n", words: 1, arity: 5, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static XAUTOCLAIM: CommandInfo = CommandInfo { name: "XAUTOCLAIM", encoded: b"$10\r\nXAUTOCLAIM\r\n", words: 1, arity: -6, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static XCFGSET: CommandInfo = CommandInfo { name: "XCFGSET", encoded: b"$7\r\nXCFGSET\r\n", words: 1, arity: -2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static XCLAIM: CommandInfo = CommandInfo { name: "XCLAIM", encoded: b"$6\r\nXCLAIM\r\n", words: 1, arity: -6, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::WRITE).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
@@ -1222,6 +1223,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::XACK,
     &commands::XACKDEL,
     &commands::XADD,
+    &commands::XADD_RECORDS,
     &commands::XAUTOCLAIM,
     &commands::XCFGSET,
     &commands::XCLAIM,
