@@ -33,7 +33,7 @@ class Consumer(Observer):
         self.copy: dict[str, Item] = {}
         # The value with which each key has last expired or been evicted.
         self.last_values: dict[str, object] = {}
-        # Counts the entries by event and reason for an omitted value, such as "expired cold".
+        # Counts the entries by event and reason for an omitted value, such as "del cold".
         self.events: Counter[str] = Counter()
         self.ids: set[str] = set()
         self.position = (0, 0)
@@ -91,7 +91,8 @@ def parse_item(entry: dict[str, str]) -> Item:
     kind, value = entry.get("type"), None
     if reason := entry.get("omitted"):
         # The workload names the keys whose values are never in the feed.
-        require(reason == "cold" or f":{reason}:" in entry["key"], "the value must not be omitted")
+        may_be_cold = reason == "cold" and entry["event"] != "expired"
+        require(may_be_cold or f":{reason}:" in entry["key"], "the value must not be omitted")
     elif kind == "hash":
         value = {name[2:]: text for name, text in entry.items() if name.startswith("f:")}
     elif kind == "ReJSON-RL":

@@ -78,7 +78,7 @@ class Cluster(Faults):
     MODE = "feed"
     FAULTS = ["kill_other_primary", "kill_stream_primary", "move_other_slots", "move_stream",
               "exceed_maxmemory", "restart"]
-    EVENTS, ALLOWS_DUPLICATES = ["evicted", "expired cold"], True
+    EVENTS, ALLOWS_DUPLICATES = ["evicted", "expire cold"], True
 
     def __init__(self, stack: ExitStack, binary: Path, seed: int):
         # With `cluster-copies-min 1`, a shard of two nodes survives the failure of one.

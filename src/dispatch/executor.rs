@@ -88,6 +88,8 @@ pub struct Timing {
 pub(super) struct CronState {
     /// The index of the home shard that active expiry visits next.
     pub(super) expire_cursor: usize,
+    /// The cold values of some expired keys are being read.
+    pub(super) has_cold_expiries: bool,
     /// The numbers of volatile keys and hashes in each home shard, as of the last expiry cycle.
     pub(super) volatile: Vec<VolatileCounts>,
     pub(super) tracking: super::tracking::PruneProgress,

@@ -1,6 +1,7 @@
 //! The task that empties the outboxes, and its part of the cron.
 
 use tsubame_base::shard::ShardSet;
+use tsubame_config::StreamLimits;
 use tsubame_storage::feed::{Batch, StreamName};
 use tsubame_storage::keyspace::{Key, key_slot};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
@@ -74,7 +75,7 @@ pub fn cron(executor: &mut Executor) {
         let key = Key::new(feed.stream.as_bytes());
         if executor.spin_latch(key.slot) {
             let may_write = matches!(route(executor, key.bytes), Route::Local);
-            stream::inspect(&mut executor.keyspace(feed.db), &key, may_write);
+            stream::inspect(&server, &mut executor.keyspace(feed.db), &key, may_write);
             executor.effects.log.end_transaction();
         }
         executor.commit();
@@ -163,7 +164,8 @@ fn append_batch(executor: &mut Executor, stream: &StreamName, key: &Key<'_>) -> 
     if ks.is_cold(key.id()) {
         ks.load_values(false, |visit| visit(key.bytes))?;
     }
-    let limits = server.config.feed_stream_limits(stream.db, key.bytes);
+    let limits =
+        server.config.feed_stream_limits(stream.db, key.bytes).unwrap_or(StreamLimits::NONE);
     let loader = &mut NodeLoader::unlimited(ReadMode::OnWorker);
     stream::append(&server, ks, key, batch.records(), limits, loader)?;
     remove(executor, stream, &batch);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tsubame_base::protocol::OwnedArgs;
+use tsubame_config::StreamLimits;
 use tsubame_storage::feed::{Batch, Record, StreamName};
 
 use super::delivery::{Route, commit_removal, postpone, route};
@@ -99,6 +100,7 @@ async fn send(
     address: (String, u16),
 ) -> CommandResult {
     let limits = server.config.feed_stream_limits(stream.db, &stream.key);
+    let limits = limits.unwrap_or(StreamLimits::NONE);
     let [len, bytes] = [limits.len, limits.bytes].map(|limit| limit.to_string());
     let [command, poll] = [Record::write_list(batch.records()), Vec::new()].map(|records| {
         let name = APPEND_COMMAND.as_bytes();

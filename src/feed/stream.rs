@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::Record;
+use tsubame_storage::feed::{Outbox, Record};
 use tsubame_storage::keyspace::{FromConfig, Key, Keyspace, NotifyClass, Obj, ObjType};
 use tsubame_types::node_tiering::{NodeLoader, TieredNodes};
 use tsubame_types::stream::{
@@ -15,6 +15,10 @@ use crate::server::command::{CommandError, CommandResult};
 /// The stream is measured each time that it has grown by 1/N of `maxbytes`, from this many nodes.
 const MEASUREMENT_DIVISOR: u64 = 64;
 const MEASURED_NODES: usize = 1024;
+
+/// Streams leave 1/N of `maxmemory` free when they borrow memory, for the writes until the next
+/// measurement.
+const FREE_MEMORY_DIVISOR: u64 = 16;
 
 /// Adds an entry for each record, and logs them as `XADD`. Nothing has changed after an error.
 ///
@@ -52,11 +56,8 @@ pub fn append<'r>(
         stats.unmeasured_bytes = left.unwrap_or(u64::MAX);
         left.is_none()
     });
-    let is_tiered = server.engine.store.is_tiered();
-    let len_max = if must_measure { len_within(stream, limits, is_tiered) } else { limits.len };
-    // Removing whole nodes needs no read from tiered storage.
-    let (trimmed, unread) = trim(stream, len_max, is_tiered);
-    let len = stream.entries.metadata().len;
+    let len_max = if must_measure { fit(server, (db, key), stream, limits) } else { limits.len };
+    let is_too_long = stream.entries.metadata().len > len_max;
     if ks.is_logged() {
         for (id, record) in entries() {
             let fields = record.fields().flat_map(|(name, value)| [name, value]);
@@ -66,47 +67,42 @@ pub fn append<'r>(
         }
     }
     ks.changed_without_capture(key, NotifyClass::STREAM, "xadd", records.len());
-    if trimmed > 0 {
-        ks.propagate_as(|args| args.arg("XTRIM").arg(key.bytes).arg("MAXLEN").number(len));
-        ks.notify(NotifyClass::STREAM, "xtrim", key);
-        let first_loss = outboxes.with(db, key.bytes, |outbox| {
-            outbox.stats.trimmed += trimmed;
-            outbox.stats.trimmed_unread += unread;
-            (unread > 0 && outbox.stats.trimmed_unread == unread).then(|| outbox.stream.clone())
-        });
-        if let Some(name) = first_loss {
-            tracing::warn!(
-                "The change feed {name} has trimmed entries that a consumer group has not read. \
-                 Raise its maxlen and maxbytes, or add consumers"
-            );
-        }
+    if is_too_long {
+        trim(ks, key, len_max);
     }
     bless(ks, key);
     Ok(())
 }
 
 /// Updates the statistics of a stream, whose shard must be latched. With `may_write`, it also protects
-/// one that a consumer has created.
-pub(super) fn inspect(ks: &mut Keyspace<'_>, key: &Key<'_>, may_write: bool) {
+/// one that a consumer has created, and returns the memory that it should no longer have.
+pub(super) fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may_write: bool) {
     if ks.is_locked(key.id()) {
         return;
     }
-    let found = ks.peek_shared(key).filter(|found| found.kind() == ObjType::Stream);
-    let exists = found.is_some();
-    let (length, lag, lag_ms) = match found.map(|it| (!it.is_stub()).then(|| it.obj()).flatten()) {
-        Some(Some(Obj::Stream(stream))) => measure_lag(stream, ks.now_ms),
-        // A stream on the SSD has not changed.
-        Some(_) => {
-            return if may_write {
-                bless(ks, key)
-            };
-        }
-        None => (0, 0, 0),
+    let (db, outboxes) = (ks.db, &server.engine.store.outboxes);
+    let set_lag = |(length, lag, lag_ms)| {
+        outboxes.with(db, key.bytes, |Outbox { stats, .. }| {
+            (stats.length, stats.lag, stats.lag_ms) = (length, lag, lag_ms);
+        });
     };
-    ks.store.outboxes.with(ks.db, key.bytes, |outbox| {
-        (outbox.stats.length, outbox.stats.lag, outbox.stats.lag_ms) = (length, lag, lag_ms);
-    });
-    if exists && may_write {
+    let Some(found) = ks.peek_shared(key).filter(|found| found.kind() == ObjType::Stream) else {
+        outboxes.with(db, key.bytes, |outbox| outbox.set_borrowed_bytes(0));
+        return set_lag((0, 0, 0));
+    };
+    // A stream on the SSD has not changed.
+    if let Some(Obj::Stream(stream)) = (!found.is_stub()).then(|| found.obj()).flatten() {
+        set_lag(measure_lag(stream, ks.now_ms));
+        let limits = server.config.feed_stream_limits(db, key.bytes);
+        if let Some(limits) = limits.filter(|_| !server.engine.store.is_tiered())
+            && let len_max = fit(server, (db, key), stream, limits)
+            && stream.entries.metadata().len > len_max
+            && may_write
+        {
+            trim(ks, key, len_max);
+        }
+    }
+    if may_write {
         bless(ks, key);
     }
 }
@@ -141,24 +137,60 @@ fn read_position(stream: &Stream) -> Option<(StreamId, u64)> {
     Some((slowest.last_id, if slowest.last_id >= metadata.last_id { 0 } else { unread }))
 }
 
-/// Returns the length at which a stream meets both limits, if its entries are of average size.
-fn len_within(stream: &Stream, limits: StreamLimits, is_tiered: bool) -> u64 {
-    let stored_bytes = if is_tiered { stream.entries.stored_bytes() } else { 0 };
-    let bytes = stream.entries.heap_bytes(MEASURED_NODES) + stored_bytes;
-    let len = stream.entries.metadata().len;
-    let fitting = u128::from(len) * u128::from(limits.bytes) / (bytes as u128).max(1);
-    fitting.clamp(1, limits.len.into()) as u64
+/// Returns the length at which a stream meets its limits, if its entries are of average size. Records
+/// the memory that it borrows at that length.
+fn fit(server: &Server, (db, key): (u16, &Key<'_>), stream: &Stream, limits: StreamLimits) -> u64 {
+    let store = &server.engine.store;
+    let stored_bytes = if store.is_tiered() { stream.entries.stored_bytes() } else { 0 };
+    let bytes = (stream.entries.heap_bytes(MEASURED_NODES) + stored_bytes).max(1) as u128;
+    let len = stream.entries.metadata().len.max(1);
+    let fitting = |limit: u64| {
+        (u128::from(len) * u128::from(limit) / bytes).clamp(1, limits.len.into()) as u64
+    };
+    let pending = stream.groups.iter().map(|(_, group)| group.pending().len() as u64).max();
+    let needed = read_position(stream).map_or(0, |(_, unread)| unread) + pending.unwrap_or(0);
+    let bytes_max = limits.bytes_max.min(limits.bytes + free_bytes(server, (db, key)));
+    let len_max = fitting(limits.bytes).max(fitting(bytes_max).min(needed));
+    let kept_bytes = (bytes * u128::from(len.min(len_max)) / u128::from(len)) as u64;
+    let borrowed = kept_bytes.min(bytes_max).saturating_sub(limits.bytes);
+    store.outboxes.with(db, key.bytes, |outbox| outbox.set_borrowed_bytes(borrowed));
+    len_max
 }
 
-/// Returns the number of entries that were removed, and how many of them some group had not read.
-fn trim(stream: &mut Stream, len_max: u64, is_approximate: bool) -> (u64, u64) {
-    if stream.entries.metadata().len <= len_max {
-        return (0, 0);
-    }
+/// Returns the memory that a stream can borrow, including what it has borrowed.
+fn free_bytes(server: &Server, (db, key): (u16, &Key<'_>)) -> u64 {
+    let is_other = |it: &&Outbox| it.stream.db != db || *it.stream.key != *key.bytes;
+    let by_others = |all: &[Outbox]| all.iter().filter(is_other).map(Outbox::borrowed_bytes).sum();
+    let by_others: u64 = server.engine.store.outboxes.with_all(by_others);
+    let max = server.config.maxmemory.get();
+    (max - max / FREE_MEMORY_DIVISOR).saturating_sub(server.memory.accounting.counted() + by_others)
+}
+
+/// Removes the oldest entries of a stream that is in memory, and counts those that a group has not read.
+fn trim(ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) {
+    // Removing whole nodes needs no read from tiered storage.
+    let is_approximate = ks.store.is_tiered();
+    let Ok(Some(stream)) = ks.write_no_touch::<Stream>(key) else { return };
     let position = read_position(stream);
     let options = TrimOptions { strategy: TrimStrategy::MaxLen(len_max), is_approximate, limit: 0 };
     let trimmed = stream.trim(&options, RefPolicy::KeepRef);
-    let metadata = stream.entries.metadata();
-    let position = position.filter(|(last_read, _)| *last_read < metadata.first_id);
-    (trimmed, position.map_or(0, |(_, unread)| unread.saturating_sub(metadata.len)))
+    if trimmed == 0 {
+        return;
+    }
+    let (len, first_id) = (stream.entries.metadata().len, stream.entries.metadata().first_id);
+    let position = position.filter(|(last_read, _)| *last_read < first_id);
+    let unread = position.map_or(0, |(_, unread)| unread.saturating_sub(len));
+    ks.propagate_as(|args| args.arg("XTRIM").arg(key.bytes).arg("MAXLEN").number(len));
+    ks.changed_without_capture(key, NotifyClass::STREAM, "xtrim", trimmed as usize);
+    let first_loss = ks.store.outboxes.with(ks.db, key.bytes, |outbox| {
+        outbox.stats.trimmed += trimmed;
+        outbox.stats.trimmed_unread += unread;
+        (unread > 0 && outbox.stats.trimmed_unread == unread).then(|| outbox.stream.clone())
+    });
+    if let Some(name) = first_loss {
+        tracing::warn!(
+            "The change feed {name} has trimmed entries that a consumer group has not read. \
+             Raise its maxlen and maxbytes, or add consumers"
+        );
+    }
 }

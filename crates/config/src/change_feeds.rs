@@ -18,10 +18,13 @@ const FEEDS_MAX: usize = 16;
 
 const DEFAULT_LEN_MAX: u64 = 1_000_000;
 
-/// Without `maxbytes`, all streams together take at most 1/N of the memory limit, or of tiered storage.
-/// A server that is 80% full has room for that.
+/// Without `maxbytes`, all streams together reserve 1/N of the memory limit, or of tiered storage. A
+/// server that is 80% full has room for that.
 const DEFAULT_BYTES_DIVISOR: u64 = 8;
 const DEFAULT_BYTES_MAX: u64 = 1 << 30;
+
+/// With any `maxbytes`, they reserve at most 1/N. A feed of evicted keys could otherwise evict all.
+const BYTES_DIVISOR_MIN: u64 = 2;
 
 /// A lower `maxbytes` is probably a number without its unit.
 const BYTES_MIN: u64 = 64 << 10;
@@ -65,8 +68,20 @@ pub struct ChangeFeed {
 pub struct StreamLimits {
     /// In entries.
     pub len: u64,
-    /// The size of the entries, in memory and in tiered storage.
+    /// The size that the entries can always have, in memory and in tiered storage.
     pub bytes: u64,
+    /// The size up to which entries that a consumer group still needs can use free memory.
+    pub bytes_max: u64,
+}
+
+impl StreamLimits {
+    /// The limits of a feed that is no longer defined.
+    pub const NONE: Self = Self::fixed(i64::MAX as u64, i64::MAX as u64);
+
+    /// Returns limits that do not depend on the free memory.
+    pub const fn fixed(len: u64, bytes: u64) -> Self {
+        Self { len, bytes, bytes_max: bytes }
+    }
 }
 
 /// All feeds.
@@ -180,11 +195,16 @@ impl ChangeFeed {
         match name {
             "db" => self.db = value.parse().map_err(|_| "'db' must be a database number")?,
             "match" if value.is_empty() => return Err("'match' needs a pattern".to_owned()),
+            "match" if value.replace("[,]", "").contains(',') => {
+                return Err("repeat 'match' for each pattern; [,] matches a comma".to_owned());
+            }
             "match" => self.patterns.push(value.to_owned()),
             "events" => {
                 for name in value.split(',') {
                     let event = EVENTS.split(' ').find(|it| it.eq_ignore_ascii_case(name));
-                    self.events.push(event.ok_or_else(|| format!("'{name}' is not an event"))?);
+                    self.events.push(event.ok_or_else(|| {
+                        format!("'{name}' is not an event such as set, hset, del or expired")
+                    })?);
                 }
             }
             "maxlen" => {
@@ -261,25 +281,30 @@ impl Config {
         new.problem_for(self).map_or(Ok(()), Err)
     }
 
-    /// Returns the limits for the stream of a feed. One that is no longer defined has none.
-    pub fn feed_stream_limits(&self, db: u16, stream: &[u8]) -> StreamLimits {
+    /// Returns the limits for the stream of a feed, if that is defined.
+    pub fn feed_stream_limits(&self, db: u16, stream: &[u8]) -> Option<StreamLimits> {
         let feeds = self.change_feed.all();
-        let Some(feed) = feeds.iter().find(|feed| feed.has_stream(db, stream)) else {
-            return StreamLimits { len: i64::MAX as u64, bytes: i64::MAX as u64 };
+        let ChangeFeed { len_max, bytes_max, .. } =
+            *feeds.iter().find(|feed| feed.has_stream(db, stream))?;
+        let share = |limit: u64| {
+            let divisor = bytes_max.map_or(DEFAULT_BYTES_DIVISOR, |_| BYTES_DIVISOR_MIN);
+            (limit / divisor / feeds.len() as u64).clamp(BYTES_MIN, bytes_max.unwrap_or(u64::MAX))
         };
-        let default_bytes = || {
-            let limits = match self.tiered_storage_path.is_empty() {
-                true => [self.maxmemory.get(), self.database_limits.get(db).quota],
-                // The old entries leave memory.
-                false => {
-                    [self.tiered_storage_size.get(), DEFAULT_BYTES_MAX * DEFAULT_BYTES_DIVISOR]
-                }
-            };
-            let share =
-                |limit: u64| (limit / DEFAULT_BYTES_DIVISOR / feeds.len() as u64).max(BYTES_MIN);
-            limits.into_iter().filter(|limit| *limit > 0).min().map_or(DEFAULT_BYTES_MAX, share)
-        };
-        StreamLimits { len: feed.len_max, bytes: feed.bytes_max.unwrap_or_else(default_bytes) }
+        let without_limit = bytes_max.unwrap_or(DEFAULT_BYTES_MAX);
+        let fixed = |bytes| StreamLimits::fixed(len_max, bytes);
+        let (maxmemory, quota) = (self.maxmemory.get(), self.database_limits.get(db).quota);
+        Some(match (maxmemory, quota) {
+            // The old entries leave memory.
+            _ if !self.tiered_storage_path.is_empty() => {
+                fixed(share(self.tiered_storage_size.get()).min(without_limit))
+            }
+            (0, 0) => fixed(without_limit),
+            (_, 0) => {
+                StreamLimits { bytes_max: bytes_max.unwrap_or(u64::MAX), ..fixed(share(maxmemory)) }
+            }
+            (0, _) => fixed(share(quota)),
+            _ => fixed(share(quota.min(maxmemory))),
+        })
     }
 }
 

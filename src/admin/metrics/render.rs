@@ -334,7 +334,7 @@ fn write_feeds(page: &mut Exposition, fields: &Fields<'_>) {
         let mut family = page.family(metric, kind, format_args!("The field {name} of INFO feeds."));
         for line in &lines {
             let value = match subfield(line, name) {
-                status if name == "status" => f64::from(status == "failing"),
+                status if name == "status" => f64::from(matches!(status, "failing" | "stalled")),
                 millis if name.ends_with("_ms") => millis.parse().unwrap_or(0.0) / 1000.0,
                 count => count.parse().unwrap_or(0.0),
             };

@@ -36,7 +36,8 @@ fn xadd_records(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let limit = |at| {
         u64::try_from(int_arg(args, at)?).ok().filter(|it| *it > 0).ok_or(CommandError::OutOfRange)
     };
-    let limits = StreamLimits { len: limit(2)?, bytes: limit(3)? };
+    let limits = StreamLimits::fixed(limit(2)?, limit(3)?);
+    let limits = cx.server.config.feed_stream_limits(cx.ks.db, args.at(1)).unwrap_or(limits);
     let records = Record::parse_list(args.at(4)).ok_or(CommandError::err("invalid records"))?;
     let mut end = cx.client.write_offset;
     if !records.is_empty() {

@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering;
 
 use tsubame_cluster::SlotSet;
 use tsubame_config::Config;
-use tsubame_storage::keyspace::{Key, VolatileCounts};
+use tsubame_storage::keyspace::{ColdExpiries, Key, VolatileCounts};
 use tsubame_storage::stats::WorkerStats;
 
-use crate::dispatch::BackgroundWriter;
 use crate::dispatch::executor::Executor;
 use crate::dispatch::task::{TASK_SLICE_US, Task, TaskProgress, on_worker};
+use crate::dispatch::{BackgroundWriter, tiering};
 use crate::server::command::Stop;
 use crate::server::{PausePurpose, Server};
 use crate::session::Message;
@@ -61,16 +61,26 @@ pub fn ticks_per_second(config: &Config) -> u64 {
 
 impl Executor {
     /// Deletes expired keys and hash fields from the home shards, within the time budget.
-    pub(super) fn active_expire_cycle(&mut self) {
-        let server = self.server.clone();
-        server.engine.store.trim_recent_expiries();
-        let is_disabled = !server.debug.active_expire.load(Ordering::Relaxed)
-            || !self.may_write(BackgroundWriter::Expiry)
-            || server.config.change_feed.is_set()
-                && !self.may_write(BackgroundWriter::FeedDelivery);
-        if is_disabled || !self.enter_batch() {
-            return;
+    pub(in crate::dispatch) fn active_expire_cycle(&mut self) {
+        self.store().trim_recent_expiries();
+        if self.may_expire_actively() && self.enter_batch() {
+            let is_closed = self.cron.has_cold_expiries;
+            let mut cold = ColdExpiries { is_closed, ..ColdExpiries::default() };
+            self.sweep_home_shards(&mut cold);
+            tiering::expire_cold_keys(self, cold);
         }
+    }
+
+    pub(in crate::dispatch) fn may_expire_actively(&self) -> bool {
+        self.server.debug.active_expire.load(Ordering::Relaxed)
+            && self.may_write(BackgroundWriter::Expiry)
+            && (!self.server.config.change_feed.is_set()
+                || self.may_write(BackgroundWriter::FeedDelivery))
+    }
+
+    /// Leaves the batch.
+    fn sweep_home_shards(&mut self, cold: &mut ColdExpiries) {
+        let server = self.server.clone();
         let budget_us = expire_budget_us(&server.config);
         let start = self.ticks();
         let mut unreported_since = start;
@@ -93,7 +103,7 @@ impl Executor {
                 {
                     break;
                 }
-                let swept = self.keyspace(0).active_expire_step(shard);
+                let swept = self.keyspace(0).active_expire_step(shard, cold);
                 // Report before releasing the latch, so that a client that finds the keys gone also
                 // finds the latency event.
                 self.report_expire_latency(&mut unreported_since);
@@ -106,8 +116,9 @@ impl Executor {
                     self.cron.volatile.resize(home_shard_count, VolatileCounts::default());
                     self.cron.volatile[home] = swept.remaining;
                 }
-                if self.micros(self.ticks().wrapping_sub(start)) > budget_us {
-                    self.stats.expire_time_cap_reached.add(1);
+                let is_time_up = self.micros(self.ticks().wrapping_sub(start)) > budget_us;
+                if is_time_up || cold.is_full() {
+                    self.stats.expire_time_cap_reached.add(is_time_up.into());
                     cycle.record(&self.stats);
                     return self.finish_expire_cycle(start, unreported_since);
                 }

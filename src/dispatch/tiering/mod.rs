@@ -9,6 +9,7 @@
 //! | Replay and blocked commands read in advance | [`is_needed`], [`request`], [`read_on_worker`], [`read_suspended`] |
 //! | A search query loads values on a pool | [`read_requested`] |
 //! | A write serves blocked clients | [`prepare_commit`], [`finish_command`], [`continue_serving`] |
+//! | Active expiry has found values that a change feed needs | [`expire_cold_keys`] |
 //! | `maxmemory` is enforced | [`is_overdrawn`], and the methods in [`eviction`] and [`demotion`] |
 //!
 //! See `docs/internals/tiered-storage.md`.
@@ -17,6 +18,7 @@ mod blocked_values;
 mod cold_values;
 mod demotion;
 mod eviction;
+mod expiry;
 
 pub(super) use blocked_values::{
     continue_serving, finish_command, has_keyspace_waiter, prepare_commit,
@@ -27,3 +29,4 @@ pub(super) use cold_values::{
     request,
 };
 pub use demotion::demotion_target_bytes;
+pub(super) use expiry::expire_cold_keys;

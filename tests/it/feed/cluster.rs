@@ -11,7 +11,7 @@ use crate::strong::Cluster;
 use crate::support::commands::call;
 use crate::support::feed::{stat, wait_for_delivery};
 use crate::support::{Reply, Server, wait_until};
-use crate::tools::cluster::{address, finish, spawn};
+use crate::tools::cluster::{address, fail, finish, spawn, succeed};
 
 const FEED: &[&str] = &["--change-feed", "feed"];
 
@@ -155,6 +155,19 @@ fn slots_move_only_atomically_and_to_a_node_with_the_feed() {
     for cause in ["has the change feeds", "cannot deliver the change feed feed: "] {
         assert!(problems.contains(cause), "{problems}");
     }
+}
+
+#[test]
+fn tool_neither_adds_nor_promotes_a_node_without_the_feed() {
+    let (first, second) = (&Server::start(&[OPTIONS, FEED].concat()), &Server::start(OPTIONS));
+    let [a, b] = [first, second].map(address);
+    form_cluster(&[first]);
+    fail(&format!("add-node {a} {b} --shards 0"), "lacks the change feed");
+    assert_eq!(node_text(first, "CLUSTER NODES").lines().count(), 1);
+    assert_eq!(define(&mut second.client(), "other; feed maxlen=5"), "+OK");
+    succeed(&format!("add-node {a} {b} --shards 0"));
+    assert_eq!(define(&mut second.client(), "feed events=del"), "+OK");
+    fail(&format!("failover {a} {a}"), "lacks the change feed");
 }
 
 #[test]

@@ -82,11 +82,39 @@ fn expired_keys_and_fields_have_their_last_values() {
     assert!(take(client)[0].starts_with("expired key=k type=hash "));
     run(client, "DEBUG SET-ACTIVE-EXPIRE 0");
     let expire_field = "HSET h a old b kept; HPEXPIRE h 1 FIELDS 1 a; DEBUG SLEEP 0.003";
-    for removal in ["HSET h a new", "HINCRBY h a 1", "HDEL h a", "DEBUG SET-ACTIVE-EXPIRE 1"] {
+    for removal in [
+        "HSET h a new",
+        "HINCRBY h a 1",
+        "HDEL h a",
+        "DEL h",
+        "SET h new; DEL h",
+        "PEXPIRE h 1; DEBUG SLEEP 0.003; EXISTS h",
+        "SET s 1; RENAME s h; DEL h",
+        "SET s 1; COPY s h REPLACE; DEL h",
+        "SADD set 1; SUNIONSTORE h set; DEL h",
+        "SUNIONSTORE h none",
+        "DEBUG SET-ACTIVE-EXPIRE 1",
+    ] {
         run(client, &format!("{expire_field}; {removal}"));
         wait_until("the field expires", || call(client, "XLEN feed") != ":0");
-        assert_eq!(take(client), ["hexpired key=h type=hash f:a=old"], "{removal}");
+        let entries = Vec::from_iter(take(client).into_iter().map(|it| without_expiry(&it)));
+        let mut expected = vec!["hexpired key=h type=hash f:a=old"];
+        expected.extend(removal.contains("PEXPIRE").then_some("expired key=h type=hash f:b=kept"));
+        assert_eq!(entries, expected, "{removal}");
     }
+}
+
+#[test]
+fn removed_hash_keeps_its_expired_fields_for_a_feed_that_does_not_report_them() {
+    let server = start(&["--change-feed", "feed events=del"]);
+    let client = &mut server.client();
+    run(client, "DEBUG SET-ACTIVE-EXPIRE 0; HSET h a old; HPEXPIRE h 1 FIELDS 1 a");
+    run(client, "DEBUG SLEEP 0.003; DEL h");
+    assert_eq!(take(client), ["del key=h type=hash f:a=old"]);
+}
+
+fn without_expiry(entry: &str) -> String {
+    Vec::from_iter(entry.split(' ').filter(|word| !word.starts_with("expires="))).join(" ")
 }
 
 #[test]
@@ -172,6 +200,7 @@ fn wrong_definition_changes_nothing() {
         ("feed maxlen=0", "'maxlen' must be a positive number"),
         ("feed maxbytes=100", "'maxbytes' must be a size of at least 64kb"),
         ("feed match=", "'match' needs a pattern"),
+        ("feed match=a*,b*", "repeat 'match' for each pattern"),
         ("one two", "semicolons separate feeds"),
         ("feed; feed match=b", "defined twice"),
         (&String::from_iter((0..17).map(|n| format!("f{n};"))), "at most 16 feeds"),

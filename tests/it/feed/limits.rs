@@ -57,6 +57,56 @@ fn feed_of_evicted_keys_neither_empties_its_cache_nor_is_evicted() {
     assert!(values(client).iter().all(|value| value.len() == 10001));
 }
 
+#[test]
+fn stream_with_a_large_maxbytes_leaves_half_of_the_cache() {
+    let cache = ["--maxmemory", "16mb", "--maxmemory-policy", "allkeys-random", "--threads", "2"];
+    let feed = ["--change-feed", "feed events=evicted maxbytes=1gb"];
+    let server = start(&[&cache, UNCOMPRESSED, &feed].concat());
+    let client = &mut server.client();
+    run(client, "XGROUP CREATE feed g $ MKSTREAM");
+    (0..4000).for_each(|n| run(client, &format!("SETRANGE k{n} 10000 x")));
+    let keys: u64 = call(client, "DBSIZE")[1..].parse().expect("a number");
+    assert!(keys > 200 && (600..900).contains(&entries(client).len()), "{keys} keys");
+}
+
+#[test]
+fn unread_entries_use_free_memory_and_give_it_back() {
+    let options = ["--maxmemory", "32mb", "--change-feed", "feed match=k* events=expired"];
+    let server = start(&[&options, UNCOMPRESSED].concat());
+    let client = &mut server.client();
+    let length =
+        |client: &mut Client| call(client, "XLEN feed")[1..].parse::<u64>().expect("a number");
+    let expire_most_of_the_memory = |client: &mut Client| {
+        run(client, "DEBUG SET-ACTIVE-EXPIRE 0");
+        (0..400).for_each(|n| run(client, &format!("SETRANGE k{n} 48000 x; PEXPIRE k{n} 1")));
+        run(client, "DEBUG SET-ACTIVE-EXPIRE 1");
+        wait_until("all have expired", || call(client, "DBSIZE") == ":1");
+        wait_for_delivery(client);
+        assert_eq!(stat(client, "trimmed_unread"), "0");
+    };
+    run(client, "XGROUP CREATE feed g $ MKSTREAM");
+    expire_most_of_the_memory(client);
+    run(client, "XREADGROUP GROUP g c NOACK STREAMS feed >");
+    // An eighth of the memory holds 87 values.
+    wait_until("the entries that were read are trimmed", || length(client) <= 87);
+    expire_most_of_the_memory(client);
+    // Under `noeviction`, these writes would fail if the stream counted.
+    (0..480).for_each(|n| run(client, &format!("SETRANGE other{n} 48000 x")));
+    wait_until("the stream gives way", || length(client) < 150);
+    assert!(number(client, "trimmed_unread") > 250 && length(client) > 60);
+}
+
+#[test]
+fn paused_delivery_is_reported() {
+    let server = start(&["--change-feed", "feed"]);
+    let client = &mut server.client();
+    run(client, "MULTI; SET k v; CLIENT PAUSE 60000 WRITE; EXEC");
+    wait_until("the status changes", || stat(client, "status") == "stalled");
+    run(client, "CLIENT UNPAUSE");
+    wait_for_delivery(client);
+    assert_eq!(stat(client, "status"), "ok");
+}
+
 /// Regression test: only the entries in memory counted, so the stream filled the device.
 #[test]
 fn entries_in_tiered_storage_count_towards_maxbytes() {

@@ -4,6 +4,7 @@ mod cluster;
 mod durability;
 mod entries;
 mod limits;
+mod tiering;
 
 use crate::support::Client;
 use crate::support::commands::call;

@@ -58,6 +58,8 @@ pub struct Outbox {
     pub error: Option<String>,
     pub stats: FeedStats,
     memory: TemporaryMemory,
+    /// The free memory that a stream on this node uses, which must not cause eviction.
+    borrowed: (u64, TemporaryMemory),
 }
 
 /// The statistics of one feed on one node. All but the first concern a stream on this node.
@@ -251,6 +253,7 @@ impl Outbox {
             error: None,
             stats: FeedStats::default(),
             memory: TemporaryMemory::default(),
+            borrowed: Default::default(),
         }
     }
 
@@ -272,9 +275,24 @@ impl Outbox {
         self.records.front().map(|(record, _)| Record(record))
     }
 
+    /// Returns the memory of the stream that does not count towards `maxmemory`.
+    pub fn borrowed_bytes(&self) -> u64 {
+        self.borrowed.0
+    }
+
+    pub fn set_borrowed_bytes(&mut self, bytes: u64) {
+        self.borrowed.0 = bytes;
+        self.borrowed.1.set(bytes as usize);
+    }
+
+    /// Returns `true` if records are waiting, and none has been delivered for a second.
+    pub fn is_stalled(&self) -> bool {
+        !self.is_empty() && monotonic_ms() >= self.progress_ms + STALL_MS
+    }
+
     /// Returns `true` if delivery is working, but slower than the writers.
     pub fn delays_writers(&self) -> bool {
-        self.bytes > BYTES_MAX / 2 && monotonic_ms() < self.progress_ms + STALL_MS
+        self.bytes > BYTES_MAX / 2 && !self.is_stalled()
     }
 
     /// Returns the oldest records whose changes are in the log before `offset`, if there are any.

@@ -23,8 +23,8 @@ pub(super) enum Contents<'a> {
     /// The entry that the key has now, if any.
     Current,
     Removed(&'a Entry),
-    /// These fields have been removed from the hash.
-    Fields(&'a [Field]),
+    /// These fields have been removed from a hash, which has this expiry time.
+    Fields(&'a [Field], Option<u64>),
 }
 
 impl Keyspace<'_> {
@@ -69,18 +69,47 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Reports the expiry of hash fields, in as many records as their values need.
-    pub(super) fn capture_expired_fields(&mut self, key: &Key<'_>, mut fields: &[Field]) {
-        while self.store.config.change_feed.is_set() && !fields.is_empty() {
-            let mut bytes = 0;
-            let fits = |field: &&Field| {
-                bytes += field_bytes(field.name(), field.value());
-                bytes <= VALUE_BYTES_MAX
-            };
-            let part;
-            (part, fields) = fields.split_at(fields.iter().take_while(fits).count().max(1));
-            self.capture_for_feeds(key, "hexpired", Contents::Fields(part));
+    /// Reports the expiry of fields that have been removed from the hash at `key`.
+    pub(super) fn capture_expired_fields(&mut self, key: &Key<'_>, fields: &[Field]) {
+        if self.store.config.change_feed.may_cover(key.bytes) {
+            let expiry = self.db_for_key(self.db, key).find(key).and_then(|it| it.expires_at_ms());
+            self.capture_fields(key, fields, expiry);
         }
+    }
+
+    /// Reports the fields of a removed hash that had expired, and that no sweep had found yet.
+    #[inline(always)]
+    pub(super) fn capture_unswept_fields(&mut self, key: &Key<'_>, removed: &Entry) {
+        #[inline(never)]
+        fn capture(ks: &mut Keyspace<'_>, key: &Key<'_>, removed: &Entry) {
+            let cutoff_ms = ks.field_cutoff_ms(removed);
+            if removed.min_field_expiry_ms().is_some_and(|at| at <= cutoff_ms)
+                && let Some(Obj::Hash(hash)) = removed.expanded().obj()
+            {
+                let [name_digits, value_digits] = &mut [itoa::Buffer::new(); 2];
+                let expired = hash.iter_all().filter(|(.., at)| !is_live(*at, cutoff_ms));
+                let fields = Vec::from_iter(expired.map(|(name, value, at)| {
+                    Field::new(name.bytes(name_digits), value.bytes(value_digits), at)
+                }));
+                ks.capture_fields(key, &fields, removed.expires_at_ms());
+            }
+        }
+        if self.store.config.change_feed.may_cover(key.bytes) {
+            capture(self, key, removed);
+        }
+    }
+
+    /// Returns `true` if an entry is cold, and a feed would report its value when it expires.
+    pub(super) fn must_load_for_expiry(&self, db: u16, key: &Key<'_>, entry: &Entry) -> bool {
+        let feeds = &self.store.config.change_feed;
+        let reports = |feed: &ChangeFeed| {
+            feed.covers(db, key.bytes) && feed.selects("expired") && self.is_capturing(feed)
+        };
+        entry.is_stub()
+            && feeds.may_cover(key.bytes)
+            && has_value(entry.kind())
+            && !is_too_large(entry)
+            && feeds.all().iter().any(reports)
     }
 
     /// Returns `true` if a feed may report the changes that this view makes to a key.
@@ -94,12 +123,34 @@ impl Keyspace<'_> {
         !self.is_replay && feed.db < self.store.databases()
     }
 
+    /// Returns the time up to which the fields of a removed hash have expired before the hash itself.
+    fn field_cutoff_ms(&self, removed: &Entry) -> u64 {
+        let end_ms = removed.expires_at_ms().map_or(u64::MAX, |at| at.saturating_sub(1));
+        end_ms.min(self.expiry_cutoff_ms())
+    }
+
+    /// Uses as many records as the values need.
+    fn capture_fields(&mut self, key: &Key<'_>, mut fields: &[Field], expiry: Option<u64>) {
+        while !fields.is_empty() {
+            let mut bytes = 0;
+            let fits = |field: &&Field| {
+                bytes += field_bytes(field.name(), field.value());
+                bytes <= VALUE_BYTES_MAX
+            };
+            let part;
+            (part, fields) = fields.split_at(fields.iter().take_while(fits).count().max(1));
+            self.capture_for_feeds(key, "hexpired", Contents::Fields(part, expiry));
+        }
+    }
+
     #[inline(never)]
     fn capture_for_feeds(&mut self, key: &Key<'_>, event: &'static str, what: Contents<'_>) {
         debug_assert!(ChangeFeed::is_event(event), "a feed cannot select the event '{event}'");
         // The new owner of a slot has the same keys, and reports their expiry.
         if self.store.pending_deletion.contains(key.slot) {
             return;
+        } else if let Contents::Removed(entry) = what {
+            self.capture_unswept_fields(key, entry);
         }
         let (feeds, db) = (self.store.config.change_feed.all(), self.db);
         for feed in feeds.iter().filter(|feed| feed.covers(db, key.bytes) && feed.selects(event)) {
@@ -113,7 +164,7 @@ impl Keyspace<'_> {
                     event,
                     |ks, record| {
                         record.field("key", key.bytes);
-                        ks.write_contents(record, key, what);
+                        ks.write_contents(record, (feed, key), what);
                     },
                 );
             }
@@ -154,46 +205,80 @@ impl Keyspace<'_> {
         self.effects.log.push_encoded_feed_message(db, message);
     }
 
-    fn write_contents(&self, record: &mut RecordWriter<'_>, key: &Key<'_>, what: Contents<'_>) {
-        let current = self.db_for_key(self.db, key).find(key);
-        let entry = match what {
-            Contents::Removed(entry) => Some(entry),
-            Contents::Current | Contents::Fields(_) => current.as_deref(),
-        };
-        let Some(entry) = entry else { return };
-        record.field("type", entry.kind().descriptor().name.as_bytes());
-        entry.expires_at_ms().into_iter().for_each(|at| record.number("expires", at));
+    fn write_contents(
+        &self,
+        record: &mut RecordWriter<'_>,
+        (feed, key): (&ChangeFeed, &Key<'_>),
+        what: Contents<'_>,
+    ) {
         let result = match what {
-            Contents::Fields([field])
-                if field_bytes(field.name(), field.value()) > VALUE_BYTES_MAX =>
-            {
-                Err("size")
+            Contents::Current => {
+                let entry = self.db_for_key(self.db, key).find(key);
+                entry.map_or(Ok(()), |entry| write_entry(record, &entry, 0))
             }
-            Contents::Fields(fields) => {
-                fields.iter().for_each(|field| record.hash_field(field.name(), field.value()));
-                Ok(())
+            // Such a feed has had a record of their own for the fields that expired first.
+            Contents::Removed(entry) if feed.selects("hexpired") => {
+                write_entry(record, entry, self.field_cutoff_ms(entry))
             }
-            Contents::Current | Contents::Removed(_) => write_value(record, entry),
+            Contents::Removed(entry) => write_entry(record, entry, 0),
+            Contents::Fields(fields, expiry) => {
+                write_metadata(record, ObjType::Hash, expiry);
+                write_fields(record, fields)
+            }
         };
         result.unwrap_or_else(|reason| record.field("omitted", reason.as_bytes()));
     }
 }
 
-/// Fails with the reason for omitting the value.
-fn write_value(record: &mut RecordWriter<'_>, entry: &Entry) -> Result<(), &'static str> {
-    let kind = entry.kind();
-    if !matches!(kind, ObjType::String | ObjType::Hash) && !kind.descriptor().has_text {
+/// Returns `true` if records have the values of this type.
+fn has_value(kind: ObjType) -> bool {
+    matches!(kind, ObjType::String | ObjType::Hash) || kind.descriptor().has_text
+}
+
+/// Returns `true` for a string that is too large, if that is known without accessing its value.
+fn is_too_large(entry: &Entry) -> bool {
+    let len = entry.cold_size().map(|size| size.len as usize).or_else(|| entry.expanded_len());
+    entry.kind() == ObjType::String && len > Some(VALUE_BYTES_MAX)
+}
+
+fn is_live(expiry: Option<u64>, cutoff_ms: u64) -> bool {
+    expiry.is_none_or(|at| at > cutoff_ms)
+}
+
+fn write_metadata(record: &mut RecordWriter<'_>, kind: ObjType, expiry: Option<u64>) {
+    record.field("type", kind.descriptor().name.as_bytes());
+    expiry.into_iter().for_each(|at| record.number("expires", at));
+}
+
+/// The `write_` functions fail with the reason for omitting the value.
+fn write_fields(record: &mut RecordWriter<'_>, fields: &[Field]) -> Result<(), &'static str> {
+    if matches!(fields, [it] if field_bytes(it.name(), it.value()) > VALUE_BYTES_MAX) {
+        return Err("size");
+    }
+    fields.iter().for_each(|field| record.hash_field(field.name(), field.value()));
+    Ok(())
+}
+
+/// Leaves out the hash fields that have expired by `cutoff_ms`. The other expired fields belong to the
+/// value, because their removal has not been reported yet.
+fn write_entry(
+    record: &mut RecordWriter<'_>,
+    entry: &Entry,
+    cutoff_ms: u64,
+) -> Result<(), &'static str> {
+    write_metadata(record, entry.kind(), entry.expires_at_ms());
+    if !has_value(entry.kind()) {
         return Err("type");
+    } else if is_too_large(entry) {
+        return Err("size");
     } else if entry.is_stub() {
         return Err("cold");
-    } else if kind == ObjType::String && entry.expanded_len() > Some(VALUE_BYTES_MAX) {
-        return Err("size");
     }
     let entry = entry.expanded();
     match (StrRef::try_from(&*entry), entry.obj()) {
         (Ok(string), _) if string.len() > VALUE_BYTES_MAX => return Err("size"),
         (Ok(string), _) => string.with(|bytes| record.field("value", bytes)),
-        (_, Some(Obj::Hash(hash))) => write_hash(record, hash)?,
+        (_, Some(Obj::Hash(hash))) => write_hash(record, hash, cutoff_ms)?,
         (_, Some(Obj::Extension(value))) => {
             record.field("value", &value.to_text(VALUE_BYTES_MAX).ok_or("size")?);
         }
@@ -202,19 +287,23 @@ fn write_value(record: &mut RecordWriter<'_>, entry: &Entry) -> Result<(), &'sta
     Ok(())
 }
 
-/// Includes the fields that have expired, because their removal has not been reported yet.
-fn write_hash(record: &mut RecordWriter<'_>, hash: &Hash) -> Result<(), &'static str> {
+fn write_hash(
+    record: &mut RecordWriter<'_>,
+    hash: &Hash,
+    cutoff_ms: u64,
+) -> Result<(), &'static str> {
+    let fields = || hash.iter_all().filter(|(.., at)| is_live(*at, cutoff_ms));
     let [name_digits, value_digits] = &mut [itoa::Buffer::new(); 2];
     let mut bytes = 0;
     let fits = hash.len() * field_bytes(b"", b"") <= VALUE_BYTES_MAX
-        && hash.iter_all().all(|(name, value, _)| {
+        && fields().all(|(name, value, _)| {
             bytes += field_bytes(name.bytes(name_digits), value.bytes(value_digits));
             bytes <= VALUE_BYTES_MAX
         });
     if !fits {
         return Err("size");
     }
-    for (name, value, _) in hash.iter_all() {
+    for (name, value, _) in fields() {
         record.hash_field(name.bytes(name_digits), value.bytes(value_digits));
     }
     Ok(())

@@ -216,6 +216,7 @@ impl Keyspace<'_> {
     pub fn remove_silently(&mut self, key: &Key<'_>) -> bool {
         let db = self.db;
         let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return false };
+        self.capture_unswept_fields(key, &entry);
         let entry = self.save_for_undo(db, key, entry);
         self.effects.garbage.extend(entry);
         true

@@ -6,6 +6,7 @@
 //! and segments in which nothing is due.
 
 use super::capture::Contents;
+use super::cold_expiries::ColdExpiries;
 use super::db::TableId;
 use super::events::NotifyClass;
 use super::key::Key;
@@ -80,9 +81,10 @@ impl std::ops::AddAssign for VolatileCounts {
 
 impl Keyspace<'_> {
     /// Runs one step of active expiry in a latched shard.
-    pub fn active_expire_step(&mut self, shard: usize) -> SweepResult {
+    /// Keys whose values must be read first stay, and are added to `cold` while that has room.
+    pub fn active_expire_step(&mut self, shard: usize, cold: &mut ColdExpiries) -> SweepResult {
         let hashes = self.sweep_fields_step(shard);
-        let (ended, keys) = self.sweep_keys_step(shard);
+        let (ended, keys) = self.sweep_keys_step(shard, cold);
         let mut result = SweepResult {
             finished: ended && hashes == 0,
             expired: VolatileCounts { keys, hashes },
@@ -101,7 +103,7 @@ impl Keyspace<'_> {
 
     /// Deletes some expired keys. Returns whether the pass is complete, and the number of keys
     /// deleted.
-    fn sweep_keys_step(&mut self, shard: usize) -> (bool, usize) {
+    fn sweep_keys_step(&mut self, shard: usize, cold: &mut ColdExpiries) -> (bool, usize) {
         let (now_ms, store) = (self.now_ms, self.store);
         let is_importing = |table| store.is_table_importing(shard, table);
         let data = self.shard_mut(shard);
@@ -130,6 +132,13 @@ impl Keyspace<'_> {
                 // The records of a whole step may not fit in an outbox, so the next step continues here.
                 self.restore_entry(db, entry);
                 self.shard_mut(shard).expire_cursor.keys = start;
+                continue;
+            } else if self.must_load_for_expiry(db, &key, &entry) {
+                if cold.is_full() {
+                    self.shard_mut(shard).expire_cursor.keys = start;
+                }
+                cold.add(store, db, &entry);
+                self.restore_entry(db, entry);
                 continue;
             }
             count += 1;

@@ -8,6 +8,7 @@ mod access;
 mod blocked;
 mod capture;
 mod changes;
+mod cold_expiries;
 mod cold_values;
 mod compact;
 mod counts;
@@ -52,6 +53,7 @@ mod watch;
 mod write_batch;
 
 pub use blocked::{BlockedKind, Waiter, Waiters};
+pub use cold_expiries::ColdExpiries;
 pub use cold_values::{LoadedValues, Promotion};
 pub use compact::{
     Compaction, CompressionStats, Compressor, Sweep, SweepPosition, SweepStep, TemplateStats,

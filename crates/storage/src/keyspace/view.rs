@@ -344,6 +344,16 @@ impl<'a> Keyspace<'a> {
             // Only commands such as `SCAN` come across a key without having checked its lock.
             return;
         }
+        let entry = self.db_for_key(db, key).find(key);
+        if entry.is_some_and(|entry| self.must_load_for_expiry(db, key, &entry)) {
+            // After a failed read, the feed omits the value.
+            _ = self.with_db(db).load_value(key, None);
+        }
+        self.remove_expired(db, key, writer_id);
+    }
+
+    /// Like [`Keyspace::delete_expired`], for a key that is not locked and needs no read.
+    pub(super) fn remove_expired(&mut self, db: u16, key: &Key<'_>, writer_id: u64) {
         let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return };
         self.before_document_write(db, key, Some(&entry));
         self.with_db(db).capture_with(key, "expired", Contents::Removed(&entry));
@@ -680,6 +690,7 @@ impl<'a> Keyspace<'a> {
         let part = self.db_for_key_mut(db, key);
         let old = part.remove(key);
         let expires = part.insert(key, entry);
+        old.iter().for_each(|old| self.capture_unswept_fields(key, old));
         let old = old.and_then(|old| self.save_for_undo(db, key, old));
         self.effects.garbage.extend(old);
         if let Some(at) = expires {

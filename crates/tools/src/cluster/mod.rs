@@ -10,6 +10,7 @@ mod balance;
 mod capacity;
 mod consistency;
 mod describe;
+mod feeds;
 mod migrate;
 mod placement;
 mod plan;
@@ -144,6 +145,9 @@ async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()
     describe::describe(report, &cluster.members, plan, &shared);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     capacity::check(&cluster.members, plan).await?;
+    if !shared.contains(&feeds::SETTING) {
+        feeds::check(&cluster.members, plan).await?;
+    }
     if plan.copies.as_ref().is_some_and(|(_, targets)| !targets.is_empty()) {
         // A conflict between ACL users must be found before the first change.
         users::of_cluster(cluster).await?;

@@ -16,6 +16,7 @@ pub(super) fn feeds(out: &mut InfoWriter<'_>) {
         let (stream, error) = (&outbox.stream, outbox.error.clone().filter(|_| !outbox.is_empty()));
         let status = match feeds.iter().any(|feed| feed.has_stream(stream.db, &stream.key)) {
             _ if error.is_some() => "failing",
+            true if outbox.is_stalled() => "stalled",
             true => "ok",
             false => "undefined",
         };
