@@ -2,7 +2,7 @@
 
 use tsubame_base::shard::ShardSet;
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::{Batch, StreamName};
+use tsubame_storage::feed::{Action, Batch, StreamName};
 use tsubame_storage::keyspace::{Key, key_slot};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
@@ -57,19 +57,8 @@ pub fn cron(executor: &mut Executor) {
     if outboxes.tick(server.replication.is_replica(), is_defined) {
         server.post(executor.worker_id, Message::DeliverChanges);
     }
-    let has_missing = outboxes.with_all(|all| all.iter().any(|outbox| outbox.is_missing));
-    if feeds.is_empty() && !has_missing || !executor.enter_batch() {
+    if feeds.is_empty() && outboxes.with_all(<[_]>::is_empty) || !executor.enter_batch() {
         return;
-    }
-    if has_missing && executor.may_write(BackgroundWriter::FeedDelivery) {
-        for stream in outboxes.take_missing() {
-            tracing::warn!(
-                "This primary does not define the change feed {stream}, and reports no changes"
-            );
-            executor.keyspace(0).capture_missing_feed(&stream);
-            executor.effects.log.end_transaction();
-        }
-        executor.commit();
     }
     for feed in feeds.iter().filter(|feed| feed.db < server.engine.store.databases()) {
         let key = Key::new(feed.stream.as_bytes());
@@ -80,7 +69,40 @@ pub fn cron(executor: &mut Executor) {
         }
         executor.commit();
     }
+    if executor.may_write(BackgroundWriter::FeedDelivery) {
+        declare(executor, is_defined);
+    }
     executor.leave_batch();
+}
+
+/// Logs which feeds this primary defines, where the log says otherwise.
+fn declare(executor: &mut Executor, is_defined: impl Fn(&StreamName) -> bool) {
+    let outdated = executor.store().outboxes.with_all(|all| {
+        let all = all.iter().filter(|it| it.is_declared != is_defined(&it.stream));
+        Vec::from_iter(all.map(|it| (it.stream.clone(), it.is_missing, it.was_defined)))
+    });
+    for (stream, is_missing, was_defined) in outdated {
+        let is_defined = is_defined(&stream);
+        if is_missing || !is_defined && !was_defined {
+            tracing::warn!(
+                "This primary does not define the change feed {stream}, and reports no changes"
+            );
+        }
+        if is_missing {
+            executor.keyspace(0).capture_missing_feed(&stream);
+        }
+        if stream.db < executor.store().databases() {
+            executor.effects.log.push_feed_message(stream.message(Action::Declare(is_defined)));
+        } else {
+            // The log cannot select that database.
+            executor
+                .store()
+                .outboxes
+                .with(stream.db, &stream.key, |it| it.is_declared = is_defined);
+        }
+        executor.effects.log.end_transaction();
+        executor.commit();
+    }
 }
 
 /// The result holds for the rest of the current batch.

@@ -107,8 +107,10 @@ async fn send(
         OwnedArgs::from_slices([name, &stream.key, len.as_bytes(), bytes.as_bytes(), &records])
     });
     // Waiting for a slow replica of that node must not end in dropped changes.
-    let is_done = |server: &Server, reply: &[u8]| {
-        reply == REPLICATED_REPLY.as_bytes() || server.engine.store.outboxes.is_filling_up()
+    let name = stream.clone();
+    let is_done = move |server: &Server, reply: &[u8]| {
+        reply == REPLICATED_REPLY.as_bytes()
+            || server.engine.store.outboxes.with(name.db, &name.key, |it| it.is_filling_up())
     };
-    ask_and_poll(server, address, stream.db, &command, (&poll, is_done)).await
+    ask_and_poll(server, address, stream.db, &command, (&poll, Box::new(is_done))).await
 }

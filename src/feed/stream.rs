@@ -2,19 +2,24 @@
 
 use smallvec::SmallVec;
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::{Outbox, Record};
+use tsubame_storage::feed::{Measurement, Outbox, Record};
 use tsubame_storage::keyspace::{FromConfig, Key, Keyspace, NotifyClass, Obj, ObjType};
 use tsubame_types::node_tiering::{NodeLoader, TieredNodes};
 use tsubame_types::stream::{
-    Field, RefPolicy, Stream, StreamId, StreamNodeLimits, TrimOptions, TrimStrategy,
+    Field, RefPolicy, Stream, StreamId, StreamMetadata, StreamNodeLimits, TrimOptions, TrimStrategy,
 };
 
 use crate::server::Server;
 use crate::server::command::{CommandError, CommandResult};
 
-/// The stream is measured each time that it has grown by 1/N of `maxbytes`, from this many nodes.
+/// The stream is measured each time that it has grown by 1/N of `maxbytes`, or that 1/N of its entries
+/// have changed.
 const MEASUREMENT_DIVISOR: u64 = 64;
+
+/// A measurement samples this many nodes, and at least 1/N of all. With fewer, it would spread them over
+/// the time and miss a burst.
 const MEASURED_NODES: usize = 1024;
+const SAMPLE_DIVISOR: usize = 32;
 
 /// Streams leave 1/N of `maxmemory` free when they borrow memory, for the writes until the next
 /// measurement.
@@ -56,7 +61,10 @@ pub fn append<'r>(
         stats.unmeasured_bytes = left.unwrap_or(u64::MAX);
         left.is_none()
     });
-    let len_max = if must_measure { fit(server, (db, key), stream, limits) } else { limits.len };
+    let len_max = match must_measure {
+        true => fit(server, (db, key), stream, limits, measure(server, stream)),
+        false => limits.len,
+    };
     let is_too_long = stream.entries.metadata().len > len_max;
     if ks.is_logged() {
         for (id, record) in entries() {
@@ -70,7 +78,9 @@ pub fn append<'r>(
     if is_too_long {
         trim(ks, key, len_max);
     }
-    bless(ks, key);
+    if server.config.change_feed.all().iter().any(|feed| feed.has_stream(db, key.bytes)) {
+        bless(ks, key);
+    }
     Ok(())
 }
 
@@ -95,7 +105,9 @@ pub(super) fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may
         set_lag(measure_lag(stream, ks.now_ms));
         let limits = server.config.feed_stream_limits(db, key.bytes);
         if let Some(limits) = limits.filter(|_| !server.engine.store.is_tiered())
-            && let len_max = fit(server, (db, key), stream, limits)
+            && let last = outboxes.with(db, key.bytes, |outbox| outbox.stats.measurement)
+            && let size = if is_current(last, stream) { last } else { measure(server, stream) }
+            && let len_max = fit(server, (db, key), stream, limits, size)
             && stream.entries.metadata().len > len_max
             && may_write
         {
@@ -139,22 +151,38 @@ fn read_position(stream: &Stream) -> Option<(StreamId, u64)> {
 
 /// Returns the length at which a stream meets its limits, if its entries are of average size. Records
 /// the memory that it borrows at that length.
-fn fit(server: &Server, (db, key): (u16, &Key<'_>), stream: &Stream, limits: StreamLimits) -> u64 {
-    let store = &server.engine.store;
-    let stored_bytes = if store.is_tiered() { stream.entries.stored_bytes() } else { 0 };
-    let bytes = (stream.entries.heap_bytes(MEASURED_NODES) + stored_bytes).max(1) as u128;
-    let len = stream.entries.metadata().len.max(1);
-    let fitting = |limit: u64| {
-        (u128::from(len) * u128::from(limit) / bytes).clamp(1, limits.len.into()) as u64
-    };
+fn fit(
+    server: &Server,
+    (db, key): (u16, &Key<'_>),
+    stream: &Stream,
+    limits: StreamLimits,
+    size: Measurement,
+) -> u64 {
+    let (bytes, len) = (u128::from(size.bytes.max(1)), u128::from(size.len.max(1)));
+    let fitting = |limit: u64| (len * u128::from(limit) / bytes).clamp(1, limits.len.into()) as u64;
     let pending = stream.groups.iter().map(|(_, group)| group.pending().len() as u64).max();
     let needed = read_position(stream).map_or(0, |(_, unread)| unread) + pending.unwrap_or(0);
     let bytes_max = limits.bytes_max.min(limits.bytes + free_bytes(server, (db, key)));
     let len_max = fitting(limits.bytes).max(fitting(bytes_max).min(needed));
-    let kept_bytes = (bytes * u128::from(len.min(len_max)) / u128::from(len)) as u64;
-    let borrowed = kept_bytes.min(bytes_max).saturating_sub(limits.bytes);
-    store.outboxes.with(db, key.bytes, |outbox| outbox.set_borrowed_bytes(borrowed));
+    let kept_bytes = (bytes * u128::from(stream.entries.metadata().len.min(len_max)) / len) as u64;
+    server.engine.store.outboxes.with(db, key.bytes, |outbox| {
+        outbox.stats.measurement = size;
+        outbox.set_borrowed_bytes(kept_bytes.min(bytes_max).saturating_sub(limits.bytes));
+    });
     len_max
+}
+
+fn measure(server: &Server, Stream { entries, .. }: &Stream) -> Measurement {
+    let stored_bytes = if server.engine.store.is_tiered() { entries.stored_bytes() } else { 0 };
+    let heap_bytes = entries.heap_bytes(MEASURED_NODES.max(entries.node_count() / SAMPLE_DIVISOR));
+    let StreamMetadata { len, entries_added, .. } = entries.metadata();
+    Measurement { bytes: (heap_bytes + stored_bytes) as u64, len, entries_added }
+}
+
+fn is_current(measurement: Measurement, stream: &Stream) -> bool {
+    let StreamMetadata { len, entries_added, .. } = stream.entries.metadata();
+    len.abs_diff(measurement.len).max(entries_added.abs_diff(measurement.entries_added))
+        <= len / MEASUREMENT_DIVISOR
 }
 
 /// Returns the memory that a stream can borrow, including what it has borrowed.

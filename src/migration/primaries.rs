@@ -123,7 +123,7 @@ pub async fn ask_and_poll(
     ask(server, &MigrateTarget { host, port }, &request).await.map(drop)
 }
 
-type IsDone = fn(&Server, &[u8]) -> bool;
+type IsDone = Box<dyn Fn(&Server, &[u8]) -> bool + Send + Sync>;
 
 struct Request {
     bytes: Vec<u8>,

@@ -258,6 +258,7 @@ fn bitfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         // Every write has failed, but the string was created or extended for them. Redis and
         // Valkey do not propagate that, so their replicas diverge.
         cx.ks.propagate_as(|cmd| cmd.args(args.iter()));
+        cx.ks.capture(&key, "setbit");
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_base::shard::ShardSet;
 use tsubame_cluster::SLOTS;
 use tsubame_cluster::slot_stats::{Metric, SlotUsage, sort_by_metric};
+use tsubame_config::ChangeFeed;
 use tsubame_storage::keyspace::{Key, Keyspace, key_slot};
 use tsubame_types::table::Table;
 
@@ -179,6 +180,8 @@ fn flush_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
             for key in &keys {
                 ks.delete(&Key::new(key));
             }
+            let was_stream = |feed: &ChangeFeed| keys.iter().any(|key| feed.has_stream(db, key));
+            ks.capture_marker(was_stream, "gap", Some(("reason", "flush")));
         }
     })?;
     cx.reply.ok();

@@ -524,6 +524,8 @@ fn sort_with_lookups(
         && !list.is_empty()
         && lookups.any(|(element, it)| it.names_expired_field(&cx.ks, element, &mut name))
     {
+        // The log must have an expiry of the old value before the new one.
+        cx.ks.delete_if_expired(&cx.ks.key(destination));
         cx.ks.propagate_as_delete(&cx.ks.key(destination));
         for values in list.values(0..list.len(), &mut NodeCopies::default()).chunks(1024) {
             cx.ks.propagate_as(|command| {

@@ -10,7 +10,8 @@ use crate::commands::{
 };
 use crate::feed::{APPEND_COMMAND, REPLICATED_REPLY, append};
 
-/// It is not refused above `maxmemory`: the records exist already, and the stream is trimmed.
+/// For a feed that this node defines, it is not refused above `maxmemory`: the records exist already,
+/// and the stream is trimmed.
 static XADD_RECORDS: CommandSpec = CommandSpec {
     name: APPEND_COMMAND,
     summary: "Internal command that appends the records of a change feed to its stream.",
@@ -37,7 +38,14 @@ fn xadd_records(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         u64::try_from(int_arg(args, at)?).ok().filter(|it| *it > 0).ok_or(CommandError::OutOfRange)
     };
     let limits = StreamLimits::fixed(limit(2)?, limit(3)?);
-    let limits = cx.server.config.feed_stream_limits(cx.ks.db, args.at(1)).unwrap_or(limits);
+    let max = cx.server.config.maxmemory.get();
+    let limits = match cx.server.config.feed_stream_limits(cx.ks.db, args.at(1)) {
+        Some(own) => own,
+        None if max > 0 && cx.server.memory_above(max) > 0 => {
+            return Err(CommandError::OutOfMemory);
+        }
+        None => limits,
+    };
     let records = Record::parse_list(args.at(4)).ok_or(CommandError::err("invalid records"))?;
     let mut end = cx.client.write_offset;
     if !records.is_empty() {

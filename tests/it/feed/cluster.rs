@@ -31,6 +31,8 @@ fn changes_reach_the_node_of_the_stream() {
     assert_eq!(take(reader), ["set key={b}k type=string value=v", "flush slots=0-5460"]);
     run(reader, "FLUSHALL");
     assert_eq!(take(reader), ["flush slots=5461-10921", "gap reason=flush"]);
+    run(reader, &format!("CLUSTER FLUSHSLOT {}", &call_node(first, "CLUSTER KEYSLOT feed")[1..]));
+    assert_eq!(take(reader), ["gap reason=flush"]);
 }
 
 #[test]
@@ -82,7 +84,9 @@ fn migration_fails_while_a_flush_is_undelivered() {
 fn neither_mass_expiry_nor_a_stopped_replica_makes_a_node_drop_changes() {
     let [first, second, _] = &start_nodes();
     let (writer, replica) = (&mut first.client(), replica_of(second, &[OPTIONS, FEED].concat()));
-    assert_eq!(define(writer, "feed events=expired maxbytes=1mb"), "+OK");
+    for node in [first, second] {
+        assert_eq!(define(&mut node.client(), "feed events=expired maxbytes=1mb"), "+OK");
+    }
     run(writer, "CONFIG SET string-compression no; DEBUG SET-ACTIVE-EXPIRE 0");
     (0..2500).for_each(|n| run(writer, &format!("SETRANGE {{b}}{n} 60000 x; PEXPIRE {{b}}{n} 1")));
     replica.while_stopped(|| {
@@ -90,6 +94,19 @@ fn neither_mass_expiry_nor_a_stopped_replica_makes_a_node_drop_changes() {
         wait_until("all have expired", || call(writer, "DBSIZE") == ":0");
     });
     assert_eq!(stat(writer, "dropped"), "0");
+}
+
+#[test]
+fn full_outbox_of_another_feed_does_not_end_the_wait_for_a_replica() {
+    let [first, second, _] = &start_nodes();
+    let (writer, replica) = (&mut first.client(), replica_of(second, &[OPTIONS, FEED].concat()));
+    assert_eq!(define(writer, "feed match=*n; {b}full match=*k"), "+OK");
+    run(writer, "SET {b}full not-a-stream");
+    (0..300).for_each(|_| run(writer, "SETRANGE {b}k 60000 x"));
+    replica.while_stopped(|| {
+        run(writer, "INCR {b}n");
+        wait_until("the record waits", || stat(writer, "status") == "stalled");
+    });
 }
 
 #[test]

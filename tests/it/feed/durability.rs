@@ -86,13 +86,25 @@ fn promotion_of_a_replica_without_the_feed_leaves_a_gap() {
     let (primary, replica) = (Server::start(&[OPTIONS, FEED].concat()), Server::start(OPTIONS));
     replicaof(&replica, &primary);
     wait_for(&replica, &primary);
-    run(&mut primary.client(), "SET k v");
     wait_until("the replica warns", || replica.log().contains("but this replica does not"));
     let promoted = &mut replica.client();
     assert_eq!(stat(promoted, "status"), "undefined");
     run(promoted, "REPLICAOF NO ONE");
-    wait_until("the gap is appended", || call(promoted, "XLEN feed") == ":2");
-    assert_eq!(take(promoted), ["set key=k type=string value=v", "gap reason=undefined"]);
+    wait_until("the gap is appended", || call(promoted, "XLEN feed") == ":1");
+    assert_eq!(take(promoted), ["gap reason=undefined"]);
+}
+
+/// Regression test: the replica reported the feed as missing, and its promotion created the stream.
+#[test]
+fn replica_forgets_a_feed_that_its_primary_has_removed() {
+    let [primary, replica] = &[(); 2].map(|()| Server::start(&[OPTIONS, FEED].concat()));
+    replicaof(replica, primary);
+    let (writer, reader) = (&mut primary.client(), &mut replica.client());
+    assert_eq!(define(reader, ""), "+OK");
+    run(writer, "SET k v");
+    wait_until("the feed is missing", || info(reader, "feeds", "feed_0").contains("=undefined"));
+    assert_eq!(define(writer, ""), "+OK");
+    wait_until("the feed is forgotten", || info(reader, "feeds", "feed_0").is_empty());
 }
 
 #[test]

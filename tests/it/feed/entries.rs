@@ -53,6 +53,10 @@ fn entries_have_the_new_value_or_the_last_one() {
                     "del key=n type=string expires=9000000000000 value=1",
                 ],
             ),
+            (
+                "BITFIELD bits OVERFLOW FAIL INCRBY u2 0 9",
+                &["setbit key=bits type=string value=\0"],
+            ),
             ("RPUSH l a", &["rpush key=l type=list omitted=type"]),
             ("VADD v VALUES 1 1 a", &["vadd key=v type=vectorset omitted=type"]),
             ("SETRANGE big 65536 x", &["setrange key=big type=string omitted=size"]),

@@ -96,6 +96,26 @@ fn unread_entries_use_free_memory_and_give_it_back() {
     assert!(number(client, "trimmed_unread") > 250 && length(client) > 60);
 }
 
+/// Regression test: the size was estimated from samples that were spread over the time.
+#[test]
+fn burst_after_many_small_entries_is_trimmed() {
+    let options = ["--stream-node-max-entries", "1", "--change-feed", "feed maxbytes=24mb"];
+    let server = start(&[&options, UNCOMPRESSED].concat());
+    let client = &mut server.client();
+    let script = "for n = 1, 70000 do redis.call('XADD', KEYS[1], n * 1000, 'f', 'v') end";
+    client.call(&["EVAL", script, "1", "feed"]);
+    (0..600).for_each(|_| run(client, "SETRANGE k 60000 x"));
+    assert!(number(client, "trimmed") > 0);
+}
+
+#[test]
+fn other_nodes_cannot_exceed_maxmemory_with_a_stream_of_no_feed() {
+    let server = start(&["--maxmemory", "1", "--change-feed", "feed"]);
+    let client = &mut server.client();
+    assert!(call(client, "XADD-RECORDS other 1 1 x").starts_with("-OOM"));
+    assert_eq!(call(client, "XADD-RECORDS feed 1 1 x"), "-ERR invalid records");
+}
+
 #[test]
 fn paused_delivery_is_reported() {
     let server = start(&["--change-feed", "feed"]);

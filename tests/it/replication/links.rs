@@ -52,7 +52,7 @@ fn sort_stores_the_same_list_on_a_replica_if_a_field_has_expired() {
 
 /// Regression test: the deletion of the expired key followed the command in the log.
 #[test]
-fn key_that_is_restored_over_an_expired_one_reaches_the_replica() {
+fn key_that_replaces_an_expired_one_reaches_the_replica() {
     let (primary, replica) = (start("1"), start("1"));
     replicaof(&replica, &primary);
     wait_for(&replica, &primary);
@@ -61,8 +61,13 @@ fn key_that_is_restored_over_an_expired_one_reaches_the_replica() {
     let Reply::Bulk(payload) = client.call(&["DUMP", "k"]) else { panic!("expected a payload") };
     assert_replies(client, &[("SET k old PX 1", "+OK"), ("DEBUG SLEEP 0.003", "+OK")]);
     client.call(&[&b"RESTORE"[..], b"k", b"600000", &payload, b"REPLACE"]);
+    // This command is logged as its result, because a field that it reads has expired.
+    for line in ["RPUSH l 1", "HSET h1 f 1 g 1", "HPEXPIRE h1 1 FIELDS 1 f", "SET d old PX 1"] {
+        client.call(&Vec::from_iter(line.split(' ')));
+    }
+    assert_replies(client, &[("DEBUG SLEEP 0.003", "+OK"), ("SORT l BY h*->f STORE d", ":1")]);
     wait_for(&replica, &primary);
-    assert_replies(&mut replica.client(), &[("GET k", "\"new\"")]);
+    assert_replies(&mut replica.client(), &[("GET k", "\"new\""), ("LLEN d", ":1")]);
 }
 
 /// A replica keeps a stale bound for the earliest expiry time in a large hash.

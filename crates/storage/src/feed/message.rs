@@ -15,6 +15,7 @@ pub(crate) const MESSAGE_PREFIX: &[u8] = b"tsubame-feed:";
 const ADD: u8 = b'A';
 const REMOVE: u8 = b'R';
 const DISCARD: u8 = b'D';
+const DECLARE: u8 = b'F';
 
 /// The stream of a feed, which also identifies its outbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +38,8 @@ pub enum Action<'a> {
     Remove(&'a [u8]),
     /// Removes the records of these slots, which are in ascending order and little-endian.
     Discard(&'a [[u8; 2]]),
+    /// Says whether the primary defines the feed.
+    Declare(bool),
 }
 
 impl StreamName {
@@ -60,6 +63,7 @@ impl<'a> Message<'a> {
             (&ADD, record) => Action::Add(Record::parse(record)?),
             (&REMOVE, id) => Action::Remove(id),
             (&DISCARD, slots) => Action::Discard(slots.as_chunks().0),
+            (&DECLARE, flag) => Action::Declare(flag == b"1"),
             _ => return None,
         };
         Some(Self { db: u16::from_le_bytes(*db), stream, action })
@@ -70,6 +74,7 @@ impl<'a> Message<'a> {
             Action::Add(record) => (ADD, record.0),
             Action::Remove(id) => (REMOVE, id),
             Action::Discard(slots) => (DISCARD, slots.as_flattened()),
+            Action::Declare(is_defined) => (DECLARE, &if is_defined { b"1" } else { b"0" }[..]),
         };
         write_head(out, (self.db, self.stream), action);
         out.extend_from_slice(argument);

@@ -10,6 +10,6 @@ mod record;
 
 pub(crate) use message::MESSAGE_PREFIX;
 pub use message::{Action, Message, StreamName};
-pub use outbox::{BATCH_BYTES, Batch, FeedStats, Outbox, Outboxes, SavedRecords};
+pub use outbox::{BATCH_BYTES, Batch, FeedStats, Measurement, Outbox, Outboxes, SavedRecords};
 pub use record::Record;
 pub(crate) use record::RecordWriter;

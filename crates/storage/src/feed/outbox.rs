@@ -50,9 +50,11 @@ pub struct Outbox {
     pub has_sender: bool,
     /// The delivery task leaves the records alone until the next cron tick.
     pub is_postponed: bool,
-    /// A record has been added since the last cron tick.
-    has_new_records: bool,
-    /// This node has replicated the feed without defining it, so it reports no changes as a primary.
+    /// The last [`Action::Declare`] has said that the primary defines the feed.
+    pub is_declared: bool,
+    /// This process has defined the feed at some time.
+    pub was_defined: bool,
+    /// This node lacks the feed of its primary, or did so when it was promoted.
     pub is_missing: bool,
     /// Why the last delivery has failed.
     pub error: Option<String>,
@@ -77,6 +79,15 @@ pub struct FeedStats {
     pub lag_ms: u64,
     /// The bytes that may be appended before the stream is measured again.
     pub unmeasured_bytes: u64,
+    pub measurement: Measurement,
+}
+
+/// The size of a stream at some time.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Measurement {
+    pub bytes: u64,
+    pub len: u64,
+    pub entries_added: u64,
 }
 
 /// The oldest records of an outbox. It is not empty.
@@ -86,9 +97,12 @@ pub struct Batch {
     generation: u64,
 }
 
-/// A copy of some records of each outbox.
+/// A copy of some records of each outbox, and of the declarations.
 #[derive(Debug, Default, Clone)]
-pub struct SavedRecords(Vec<(StreamName, Vec<Arc<[u8]>>)>);
+pub struct SavedRecords {
+    records: Vec<(StreamName, Vec<Arc<[u8]>>)>,
+    declared: Vec<StreamName>,
+}
 
 impl Outboxes {
     /// Returns `true` if an outbox can take `bytes` more.
@@ -102,11 +116,6 @@ impl Outboxes {
     #[inline]
     pub fn has_backpressure(&self) -> bool {
         self.has_backpressure.load(Relaxed)
-    }
-
-    /// Returns `true` if an outbox has used a quarter of its room.
-    pub fn is_filling_up(&self) -> bool {
-        self.largest_bytes.load(Relaxed) > BYTES_MAX / 4
     }
 
     /// Calls `f` with the outbox of a stream, which is created if necessary.
@@ -140,7 +149,10 @@ impl Outboxes {
     /// Replaces all records with those that the messages of a snapshot add.
     pub fn replace<'a>(&self, messages: impl Iterator<Item = &'a [u8]>) {
         let mut state = self.state.lock();
-        state.outboxes.iter_mut().for_each(|outbox| outbox.remove_first(outbox.records.len()));
+        for outbox in &mut state.outboxes {
+            outbox.remove_first(outbox.records.len());
+            outbox.is_declared = false;
+        }
         self.apply(&mut state, messages, 0);
     }
 
@@ -152,7 +164,12 @@ impl Outboxes {
             Some((outbox.stream.clone(), Vec::from_iter(wanted.cloned())))
                 .filter(|(_, records)| !records.is_empty())
         };
-        SavedRecords(self.state.lock().outboxes.iter().filter_map(save).collect())
+        let outboxes = &self.state.lock().outboxes;
+        let declared = outboxes.iter().filter(|it| it.is_declared).map(|it| it.stream.clone());
+        SavedRecords {
+            records: outboxes.iter().filter_map(save).collect(),
+            declared: declared.collect(),
+        }
     }
 
     /// Returns the streams that the delivery task must serve. If there are none, the task has ended.
@@ -169,10 +186,11 @@ impl Outboxes {
     pub fn tick(&self, is_replica: bool, is_defined: impl Fn(&StreamName) -> bool) -> bool {
         let mut state = self.state.lock();
         for outbox in &mut state.outboxes {
-            let is_active = std::mem::take(&mut outbox.has_new_records);
-            let is_missing =
-                !is_defined(&outbox.stream) && (outbox.is_missing || is_active && is_replica);
-            if is_missing && !outbox.is_missing {
+            let is_defined = is_defined(&outbox.stream);
+            outbox.was_defined |= is_defined;
+            let is_missing = !is_defined && outbox.is_declared && (outbox.is_missing || is_replica);
+            // A replica can apply the removal of a shared feed before its primary does.
+            if is_missing && !outbox.is_missing && !outbox.was_defined {
                 tracing::warn!(
                     "The primary has the change feed {}, but this replica does not",
                     outbox.stream
@@ -181,17 +199,11 @@ impl Outboxes {
             outbox.is_missing = is_missing;
         }
         state.outboxes.retain(|it| {
-            !it.is_empty() || it.has_sender || it.is_missing || is_defined(&it.stream)
+            !it.is_empty() || it.has_sender || it.is_declared || is_defined(&it.stream)
         });
         state.outboxes.iter_mut().for_each(|outbox| outbox.is_postponed = false);
         self.publish(&mut state);
         state.claim_task()
-    }
-
-    /// Returns the streams of the feeds that are [missing](Outbox::is_missing), once.
-    pub fn take_missing(&self) -> Vec<StreamName> {
-        let take = |it: &mut Outbox| std::mem::take(&mut it.is_missing).then(|| it.stream.clone());
-        self.state.lock().outboxes.iter_mut().filter_map(take).collect()
     }
 
     pub fn reset_stats(&self) {
@@ -248,7 +260,8 @@ impl Outbox {
             progress_ms: 0,
             has_sender: false,
             is_postponed: false,
-            has_new_records: false,
+            is_declared: false,
+            was_defined: false,
             is_missing: false,
             error: None,
             stats: FeedStats::default(),
@@ -283,6 +296,11 @@ impl Outbox {
     pub fn set_borrowed_bytes(&mut self, bytes: u64) {
         self.borrowed.0 = bytes;
         self.borrowed.1.set(bytes as usize);
+    }
+
+    /// Returns `true` if a quarter of the room is in use.
+    pub fn is_filling_up(&self) -> bool {
+        self.bytes > BYTES_MAX / 4
     }
 
     /// Returns `true` if records are waiting, and none has been delivered for a second.
@@ -326,7 +344,6 @@ impl Outbox {
                     self.progress_ms = monotonic_ms();
                 }
                 self.bytes += memory_of(record.0);
-                self.has_new_records = true;
                 self.records.push_back((record.0.into(), offset));
             }
             Action::Remove(id) => {
@@ -339,6 +356,7 @@ impl Outbox {
                 self.bytes = self.records.iter().map(|(record, _)| memory_of(record)).sum();
                 self.generation += 1;
             }
+            Action::Declare(is_defined) => self.is_declared = is_defined,
         }
     }
 
@@ -366,23 +384,25 @@ impl Batch {
 impl SavedRecords {
     /// Returns the streams that have any.
     pub fn streams(&self) -> impl Iterator<Item = &StreamName> {
-        self.0.iter().map(|(stream, _)| stream)
+        self.records.iter().map(|(stream, _)| stream)
     }
 
     /// Returns `true` if one of the records is a `flush` marker.
     pub fn has_flush(&self) -> bool {
-        let mut records = self.0.iter().flat_map(|(_, records)| records).map(|it| Record(it));
+        let mut records = self.records.iter().flat_map(|(_, records)| records).map(|it| Record(it));
         records.any(|record| record.slot().is_none() && !record.is_gap())
     }
 
-    /// Returns the encoded messages that add the records.
+    /// Returns the encoded messages that restore the declarations and the records.
     pub fn messages(&self) -> impl Iterator<Item = Vec<u8>> {
-        self.0.iter().flat_map(|(stream, records)| {
-            records.iter().map(|record| {
-                let mut out = Vec::new();
-                stream.message(Action::Add(Record(record))).write(&mut out);
-                out
-            })
+        let declarations = self.declared.iter().map(|stream| stream.message(Action::Declare(true)));
+        let additions = self.records.iter().flat_map(|(stream, records)| {
+            records.iter().map(|record| stream.message(Action::Add(Record(record))))
+        });
+        declarations.chain(additions).map(|message| {
+            let mut out = Vec::new();
+            message.write(&mut out);
+            out
         })
     }
 }

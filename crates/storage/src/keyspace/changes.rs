@@ -44,7 +44,8 @@ impl Keyspace<'_> {
     }
 
     /// Propagates a rewritten command instead of the running one, for commands that are not
-    /// deterministic. Each call adds one command.
+    /// deterministic. Each call adds one command. Its keys must have been looked up, because the
+    /// deletion of an expired key would otherwise follow it in the log.
     #[inline]
     pub fn propagate_as(&mut self, build: impl FnOnce(CommandBuilder<'_>) -> CommandBuilder<'_>) {
         let log = &mut self.effects.log;
