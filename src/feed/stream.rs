@@ -62,7 +62,7 @@ pub fn append<'r>(
         left.is_none()
     });
     let len_max = match must_measure {
-        true => fit(server, (db, key), stream, limits, measure(server, stream)),
+        true => fit(server, (db, key), (stream, measure(server, stream)), limits, false),
         false => limits.len,
     };
     let is_too_long = stream.entries.metadata().len > len_max;
@@ -107,7 +107,7 @@ pub(super) fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may
         if let Some(limits) = limits.filter(|_| !server.engine.store.is_tiered())
             && let last = outboxes.with(db, key.bytes, |outbox| outbox.stats.measurement)
             && let size = if is_current(last, stream) { last } else { measure(server, stream) }
-            && let len_max = fit(server, (db, key), stream, limits, size)
+            && let len_max = fit(server, (db, key), (stream, size), limits, true)
             && stream.entries.metadata().len > len_max
             && may_write
         {
@@ -151,25 +151,51 @@ fn read_position(stream: &Stream) -> Option<(StreamId, u64)> {
 
 /// Returns the length at which a stream meets its limits, if its entries are of average size. Records
 /// the memory that it borrows at that length.
+///
+/// Only the cron `returns_memory` that other keys need. Within a round of requests, the figure for the
+/// free memory can still include what a stream has just borrowed.
 fn fit(
     server: &Server,
     (db, key): (u16, &Key<'_>),
-    stream: &Stream,
+    (stream, size): (&Stream, Measurement),
     limits: StreamLimits,
-    size: Measurement,
+    returns_memory: bool,
 ) -> u64 {
+    let outboxes = &server.engine.store.outboxes;
     let (bytes, len) = (u128::from(size.bytes.max(1)), u128::from(size.len.max(1)));
     let fitting = |limit: u64| (len * u128::from(limit) / bytes).clamp(1, limits.len.into()) as u64;
-    let pending = stream.groups.iter().map(|(_, group)| group.pending().len() as u64).max();
-    let needed = read_position(stream).map_or(0, |(_, unread)| unread) + pending.unwrap_or(0);
-    let bytes_max = limits.bytes_max.min(limits.bytes + free_bytes(server, (db, key)));
-    let len_max = fitting(limits.bytes).max(fitting(bytes_max).min(needed));
+    let kept =
+        if returns_memory { 0 } else { outboxes.with(db, key.bytes, |it| it.borrowed_bytes()) };
+    let bytes_max = size.bytes.saturating_add_signed(free_bytes(server));
+    let bytes_max = bytes_max.max(limits.bytes + kept).min(limits.bytes_max);
+    let (reserved_len, allowed_len) = (fitting(limits.bytes), fitting(bytes_max));
+    let len_max = match allowed_len > reserved_len {
+        true => needed_len(stream, reserved_len).min(allowed_len),
+        false => reserved_len,
+    };
     let kept_bytes = (bytes * u128::from(stream.entries.metadata().len.min(len_max)) / len) as u64;
-    server.engine.store.outboxes.with(db, key.bytes, |outbox| {
+    outboxes.with(db, key.bytes, |outbox| {
         outbox.stats.measurement = size;
         outbox.set_borrowed_bytes(kept_bytes.min(bytes_max).saturating_sub(limits.bytes));
     });
     len_max
+}
+
+/// Returns the length that keeps all unread and pending entries, but at least `len_min`.
+fn needed_len(Stream { entries, groups, .. }: &Stream, len_min: u64) -> u64 {
+    let StreamMetadata { len, first_id, .. } = entries.metadata();
+    let oldest = groups.iter().map(|(_, group)| {
+        let pending = group.pending().range(first_id..).next();
+        pending.map_or(group.last_id, |(id, _)| group.last_id.min(*id))
+    });
+    let mut counts = oldest.min().into_iter().flat_map(|id| entries.node_lens_before(id));
+    let mut needed = if groups.is_empty() { 0 } else { len };
+    while needed > len_min
+        && let Some(count) = counts.next()
+    {
+        needed -= count as u64;
+    }
+    needed.max(len_min)
 }
 
 fn measure(server: &Server, Stream { entries, .. }: &Stream) -> Measurement {
@@ -185,13 +211,13 @@ fn is_current(measurement: Measurement, stream: &Stream) -> bool {
         <= len / MEASUREMENT_DIVISOR
 }
 
-/// Returns the memory that a stream can borrow, including what it has borrowed.
-fn free_bytes(server: &Server, (db, key): (u16, &Key<'_>)) -> u64 {
-    let is_other = |it: &&Outbox| it.stream.db != db || *it.stream.key != *key.bytes;
-    let by_others = |all: &[Outbox]| all.iter().filter(is_other).map(Outbox::borrowed_bytes).sum();
-    let by_others: u64 = server.engine.store.outboxes.with_all(by_others);
+/// Returns how much more the streams can borrow. It is negative if they must return memory.
+fn free_bytes(server: &Server) -> i64 {
+    let borrowed: u64 =
+        server.engine.store.outboxes.with_all(|all| all.iter().map(Outbox::borrowed_bytes).sum());
     let max = server.config.maxmemory.get();
-    (max - max / FREE_MEMORY_DIVISOR).saturating_sub(server.memory.accounting.counted() + by_others)
+    let usable = i64::try_from(max - max / FREE_MEMORY_DIVISOR).unwrap_or(i64::MAX);
+    usable - (server.memory_above(0) + borrowed) as i64
 }
 
 /// Removes the oldest entries of a stream that is in memory, and counts those that a group has not read.

@@ -33,6 +33,7 @@ TRANSACTION = f"MULTI; {SET}; {XADD}; EXEC"
 READ = f"XREADGROUP GROUP {GROUP} first COUNT 1000 BLOCK 30000 NOACK STREAMS {STREAM} >"
 
 CAPTURED = {f"Captured SET, depth {depth}": depth for depth in WRITES}
+UNCAPTURED = "SET without a feed, depth 1"
 LATENCY = f"From a write to a blocked consumer, {RATE:,}/s"
 UNMATCHED = replace(workloads.SET, name="SET that matches no feed", depths=(DEPTH,), keys=KEYS)
 INSTRUCTIONS = f"Instructions of a {UNMATCHED.name}, depth {DEPTH}"
@@ -46,6 +47,11 @@ def run(session: Session) -> None:
         if session.wants(cell):
             with session.reporting_failure(f"feed: {cell}"), running(products) as servers:
                 run_cell(session, cell, [Load(session, generator, it) for it in servers])
+    if session.wants(UNCAPTURED):
+        products = [session.tsubame, *session.peers]
+        with session.reporting_failure(f"feed: {UNCAPTURED}"), running(products) as servers:
+            loads = [Load(session, generator, it, has_feed=False) for it in servers]
+            run_captured(session, UNCAPTURED, loads, depth=1)
     products = [with_feed(session.tsubame, "cart:*"), session.tsubame.with_options(name=NO_FEED)]
     if session.wants(f"{UNMATCHED.name}, depth {DEPTH}"):
         closed_loop.run_workloads(session, products, [UNMATCHED])
@@ -60,16 +66,17 @@ def with_feed(product: Product, pattern: str) -> Product:
 class Load:
     """Writes to one server, and checks that its stream gets one entry for each write."""
 
-    def __init__(self, session: Session, generator: Path, server: Server):
+    def __init__(self, session: Session, generator: Path, server: Server, has_feed: bool = True):
         self.session, self.generator, self.server = session, generator, server
-        self.name, self.has_feed = server.name, server.name == session.tsubame.name
+        self.name, self.is_peer = server.name, server.name != session.tsubame.name
+        self.has_feed = has_feed and not self.is_peer
         self.written = 0
         # Create most keys and fill the stream, so that every measured write also trims it.
         self.send_pipelines(2 * MAXLEN, DEPTH)
 
     def send_pipelines(self, writes: int, depth: int) -> tuple[int, float]:
         writes = whole_pipelines(self.session.count(writes), depth)
-        report = self.send(SET if self.has_feed else TRANSACTION, writes, "-depth", depth,
+        report = self.send(TRANSACTION if self.is_peer else SET, writes, "-depth", depth,
                            "-clients", generators.CONNECTIONS, "-threads", generators.GENERATORS)
         return writes, report["seconds"]
 
@@ -84,6 +91,8 @@ class Load:
             wait_until(lambda: self.feed_info()["pending"] == "0", "the delivery of the feed")
             if (dropped := self.feed_info()["dropped"]) != "0":
                 raise BenchError(f"{self.name} dropped {dropped} changes")
+        elif not self.is_peer:
+            return report
         stream = self.server.connection.call("XINFO", "STREAM", STREAM)
         if (added := stream[stream.index(b"entries-added") + 1]) != self.written:
             raise BenchError(f"{self.name} appended {added} entries for {self.written} writes")
@@ -145,7 +154,8 @@ SUITE = Suite(
     "keys. The peers receive `MULTI`, `SET`, `XADD` and `EXEC` instead, which count as one request "
     f"and add an entry with the same fields. Every stream is full at {MAXLEN:,} entries. The feed "
     "trims it exactly, and the peers use the cheaper `MAXLEN ~`. The CPU time includes the "
-    "delivery, and each round checks that every write has its entry. For the latency, writes have "
+    "delivery, and each round checks that every write has its entry. `SET` without a feed, against "
+    "the same transaction, is the limit for any feed. For the latency, writes have "
     f"Poisson arrivals over {LATENCY_CONNECTIONS} connections, and the peers receive only `XADD`. "
     "It is the time from the scheduled write until a consumer has read the entry with "
     "`XREADGROUP BLOCK NOACK`. A feed that does not match is compared with the same build without "

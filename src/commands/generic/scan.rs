@@ -331,7 +331,11 @@ fn scan_table(
         }
     }
     if ks.expiry_policy == ExpiryPolicy::Delete {
-        expired.iter().for_each(|name| ks.delete_if_expired(&Key::new(name)));
+        for key in expired.iter().map(|name| Key::new(name)) {
+            if !ks.expiry_needs_read(&key) {
+                ks.delete_if_expired(&key);
+            }
+        }
     }
     position
 }
@@ -399,8 +403,12 @@ fn random_live_key(ks: &mut Keyspace<'_>) -> Option<Vec<u8>> {
         if is_live {
             return Some(name);
         }
-        if ks.expiry_policy == ExpiryPolicy::Delete && !ks.is_locked(Key::new(&name).id()) {
-            ks.delete_if_expired(&Key::new(&name));
+        let key = Key::new(&name);
+        if ks.expiry_policy == ExpiryPolicy::Delete
+            && !ks.is_locked(key.id())
+            && !ks.expiry_needs_read(&key)
+        {
+            ks.delete_if_expired(&key);
             continue;
         }
         expired_tries += 1;

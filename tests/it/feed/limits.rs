@@ -1,9 +1,11 @@
 //! The memory of feeds is bounded, and what they lose is counted.
 
+use std::ops::RangeInclusive;
+
 use super::{block_stream, entries, run, values};
 use crate::support::commands::{call, info, start};
 use crate::support::feed::{stat, wait_for_delivery};
-use crate::support::{Client, DEMOTE_ALL, UNCOMPRESSED, wait_until};
+use crate::support::{Client, DEMOTE_ALL, Server, UNCOMPRESSED, wait_until};
 
 fn number(client: &mut Client, name: &str) -> u64 {
     stat(client, name).parse().expect("a number")
@@ -69,31 +71,52 @@ fn stream_with_a_large_maxbytes_leaves_half_of_the_cache() {
     assert!(keys > 200 && (600..900).contains(&entries(client).len()), "{keys} keys");
 }
 
+/// Returns a server whose stream has 400 unread entries, which take 60% of its memory.
+fn start_with_a_backlog() -> (Server, Client) {
+    let server = start(&[BACKLOG_OPTIONS, UNCOMPRESSED].concat());
+    let mut client = server.client();
+    run(&mut client, "XGROUP CREATE feed g $ MKSTREAM; DEBUG SET-ACTIVE-EXPIRE 0");
+    (0..400).for_each(|n| run(&mut client, &format!("SETRANGE k{n} 48000 x; PEXPIRE k{n} 1")));
+    run(&mut client, "DEBUG SET-ACTIVE-EXPIRE 1");
+    wait_until("all have expired", || call(&mut client, "DBSIZE") == ":1");
+    wait_for_length(&mut client, 400..=400);
+    (server, client)
+}
+
+const BACKLOG_OPTIONS: &[&str] =
+    &["--maxmemory", "32mb", "--save", "3600 1", "--change-feed", "feed match=k* events=expired"];
+
+/// Waits until the cron has seen such a length, and has left it so.
+fn wait_for_length(client: &mut Client, range: RangeInclusive<u64>) {
+    wait_until("the stream has its length", || {
+        let seen = number(client, "length");
+        range.contains(&seen) && call(client, "XLEN feed") == format!(":{seen}")
+    });
+}
+
 #[test]
-fn unread_entries_use_free_memory_and_give_it_back() {
-    let options = ["--maxmemory", "32mb", "--change-feed", "feed match=k* events=expired"];
-    let server = start(&[&options, UNCOMPRESSED].concat());
+fn unread_entries_use_free_memory_until_other_keys_need_it() {
+    let (mut server, _) = start_with_a_backlog();
+    server.restart(&[BACKLOG_OPTIONS, UNCOMPRESSED].concat());
     let client = &mut server.client();
-    let length =
-        |client: &mut Client| call(client, "XLEN feed")[1..].parse::<u64>().expect("a number");
-    let expire_most_of_the_memory = |client: &mut Client| {
-        run(client, "DEBUG SET-ACTIVE-EXPIRE 0");
-        (0..400).for_each(|n| run(client, &format!("SETRANGE k{n} 48000 x; PEXPIRE k{n} 1")));
-        run(client, "DEBUG SET-ACTIVE-EXPIRE 1");
-        wait_until("all have expired", || call(client, "DBSIZE") == ":1");
-        wait_for_delivery(client);
-        assert_eq!(stat(client, "trimmed_unread"), "0");
-    };
-    run(client, "XGROUP CREATE feed g $ MKSTREAM");
-    expire_most_of_the_memory(client);
-    run(client, "XREADGROUP GROUP g c NOACK STREAMS feed >");
-    // An eighth of the memory holds 87 values.
-    wait_until("the entries that were read are trimmed", || length(client) <= 87);
-    expire_most_of_the_memory(client);
+    wait_for_length(client, 400..=400);
     // Under `noeviction`, these writes would fail if the stream counted.
     (0..480).for_each(|n| run(client, &format!("SETRANGE other{n} 48000 x")));
-    wait_until("the stream gives way", || length(client) < 150);
-    assert!(number(client, "trimmed_unread") > 250 && length(client) > 60);
+    wait_for_length(client, 60..=150);
+    assert!(number(client, "trimmed_unread") >= 250);
+}
+
+#[test]
+fn entries_use_free_memory_until_they_are_acknowledged() {
+    let (_server, mut client) = start_with_a_backlog();
+    let client = &mut client;
+    run(client, "XREADGROUP GROUP g fast COUNT 50 NOACK STREAMS feed >");
+    run(client, "XREADGROUP GROUP g slow COUNT 1 STREAMS feed >");
+    run(client, "XREADGROUP GROUP g fast NOACK STREAMS feed >");
+    wait_for_length(client, 350..=350);
+    run(client, "XGROUP DELCONSUMER feed g slow");
+    // An eighth of the memory holds 87 values.
+    wait_for_length(client, 80..=87);
 }
 
 /// Regression test: the size was estimated from samples that were spread over the time.

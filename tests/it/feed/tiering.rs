@@ -22,7 +22,7 @@ fn active_expiry_reads_values_without_blocking_a_worker() {
     let client = &mut client;
     run(client, "DEBUG TIERED-STORAGE-FAULTS read-stall 100; DEBUG SET-ACTIVE-EXPIRE 1");
     wait_until("a read has started", || info(client, "tiered", "tiered_reads") != "0");
-    run(client, "SET other 1 PX 1");
+    run(client, "SCAN 0; RANDOMKEY; SET other 1 PX 1");
     wait_until("another key expires", || info(client, "stats", "expired_keys") == "1");
     assert_eq!(info(client, "tiered", "tiered_blocking_reads"), "0");
     run(client, "DEBUG TIERED-STORAGE-FAULTS");

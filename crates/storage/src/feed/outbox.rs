@@ -188,6 +188,9 @@ impl Outboxes {
         for outbox in &mut state.outboxes {
             let is_defined = is_defined(&outbox.stream);
             outbox.was_defined |= is_defined;
+            if !is_defined {
+                outbox.set_borrowed_bytes(0);
+            }
             let is_missing = !is_defined && outbox.is_declared && (outbox.is_missing || is_replica);
             // A replica can apply the removal of a shared feed before its primary does.
             if is_missing && !outbox.is_missing && !outbox.was_defined {

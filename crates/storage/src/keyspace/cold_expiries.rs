@@ -38,6 +38,13 @@ impl ColdExpiries {
 }
 
 impl Keyspace<'_> {
+    /// Returns `true` if deleting this expired key would block for a read. A command that only comes
+    /// across the key leaves it to active expiry.
+    pub fn expiry_needs_read(&self, key: &Key<'_>) -> bool {
+        let entry = self.store.is_tiered().then(|| self.db_for_key(self.db, key).find(key));
+        entry.flatten().is_some_and(|entry| self.must_load_for_expiry(self.db, key, &entry))
+    }
+
     /// Deletes a key of a batch that has been read. A key that has changed since then, or that is in
     /// use, is left to the next sweep.
     pub fn expire_cold_key(&mut self, key: &Key<'_>, fetches: &mut Fetches) {

@@ -344,8 +344,7 @@ impl<'a> Keyspace<'a> {
             // Only commands such as `SCAN` come across a key without having checked its lock.
             return;
         }
-        let entry = self.db_for_key(db, key).find(key);
-        if entry.is_some_and(|entry| self.must_load_for_expiry(db, key, &entry)) {
+        if self.with_db(db).expiry_needs_read(key) {
             // After a failed read, the feed omits the value.
             _ = self.with_db(db).load_value(key, None);
         }

@@ -136,6 +136,12 @@ impl Entries {
 
     // --- reading --------------------------------------------------------------------------------
 
+    /// Returns the number of entries in each node before the one that contains `id`, or would contain it.
+    pub fn node_lens_before(&self, id: StreamId) -> impl Iterator<Item = usize> {
+        let end = self.node_key_for(id).unwrap_or(id);
+        self.nodes.range(..end).map(|(_, slot)| slot.live_count())
+    }
+
     /// Returns the key of the node that contains `id`, or would contain it.
     fn node_key_for(&self, id: StreamId) -> Option<StreamId> {
         self.nodes.range(..=id).next_back().map(|(first, _)| *first)
