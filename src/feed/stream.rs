@@ -25,6 +25,10 @@ const SAMPLE_DIVISOR: usize = 32;
 /// measurement.
 const FREE_MEMORY_DIVISOR: u64 = 16;
 
+/// With tiered storage, they fill the device up to this percentage, which is below the level at which
+/// keys are evicted.
+const DEVICE_PERCENT: u64 = 70;
+
 /// Adds an entry for each record, and logs them as `XADD`. Nothing has changed after an error.
 ///
 /// # Errors
@@ -78,7 +82,7 @@ pub fn append<'r>(
     if is_too_long {
         trim(ks, key, len_max);
     }
-    if server.config.change_feed.all().iter().any(|feed| feed.has_stream(db, key.bytes)) {
+    if server.config.change_feed.has_stream(db, key.bytes) {
         bless(ks, key);
     }
     Ok(())
@@ -104,11 +108,13 @@ pub(super) fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may
     if let Some(Obj::Stream(stream)) = (!found.is_stub()).then(|| found.obj()).flatten() {
         set_lag(measure_lag(stream, ks.now_ms));
         let limits = server.config.feed_stream_limits(db, key.bytes);
-        if let Some(limits) = limits.filter(|_| !server.engine.store.is_tiered())
+        if let Some(limits) = limits
             && let last = outboxes.with(db, key.bytes, |outbox| outbox.stats.measurement)
             && let size = if is_current(last, stream) { last } else { measure(server, stream) }
             && let len_max = fit(server, (db, key), (stream, size), limits, true)
-            && stream.entries.metadata().len > len_max
+            // With tiered storage, a trim removes only whole nodes.
+            && let slack = if ks.store.is_tiered() { len_max / MEASUREMENT_DIVISOR } else { 0 }
+            && stream.entries.metadata().len > len_max + slack
             && may_write
         {
             trim(ks, key, len_max);
@@ -166,7 +172,9 @@ fn fit(
     let fitting = |limit: u64| (len * u128::from(limit) / bytes).clamp(1, limits.len.into()) as u64;
     let kept =
         if returns_memory { 0 } else { outboxes.with(db, key.bytes, |it| it.borrowed_bytes()) };
-    let bytes_max = size.bytes.saturating_add_signed(free_bytes(server));
+    // Measuring a device takes time.
+    let free_bytes = if size.bytes > limits.bytes / 2 { free_bytes(server) } else { 0 };
+    let bytes_max = size.bytes.saturating_add_signed(free_bytes);
     let bytes_max = bytes_max.max(limits.bytes + kept).min(limits.bytes_max);
     let (reserved_len, allowed_len) = (fitting(limits.bytes), fitting(bytes_max));
     let len_max = match allowed_len > reserved_len {
@@ -176,7 +184,9 @@ fn fit(
     let kept_bytes = (bytes * u128::from(stream.entries.metadata().len.min(len_max)) / len) as u64;
     outboxes.with(db, key.bytes, |outbox| {
         outbox.stats.measurement = size;
-        outbox.set_borrowed_bytes(kept_bytes.min(bytes_max).saturating_sub(limits.bytes));
+        if !server.engine.store.is_tiered() {
+            outbox.set_borrowed_bytes(kept_bytes.min(bytes_max).saturating_sub(limits.bytes));
+        }
     });
     len_max
 }
@@ -198,21 +208,40 @@ fn needed_len(Stream { entries, groups, .. }: &Stream, len_min: u64) -> u64 {
     needed.max(len_min)
 }
 
-fn measure(server: &Server, Stream { entries, .. }: &Stream) -> Measurement {
+fn measure(server: &Server, stream: &Stream) -> Measurement {
+    let entries = &stream.entries;
     let stored_bytes = if server.engine.store.is_tiered() { entries.stored_bytes() } else { 0 };
-    let heap_bytes = entries.heap_bytes(MEASURED_NODES.max(entries.node_count() / SAMPLE_DIVISOR));
+    let heap_bytes = stream.heap_bytes(MEASURED_NODES.max(entries.node_count() / SAMPLE_DIVISOR));
     let StreamMetadata { len, entries_added, .. } = entries.metadata();
-    Measurement { bytes: (heap_bytes + stored_bytes) as u64, len, entries_added }
+    Measurement {
+        bytes: (heap_bytes + stored_bytes) as u64,
+        len,
+        entries_added,
+        pending: pending_count(stream),
+    }
 }
 
 fn is_current(measurement: Measurement, stream: &Stream) -> bool {
     let StreamMetadata { len, entries_added, .. } = stream.entries.metadata();
-    len.abs_diff(measurement.len).max(entries_added.abs_diff(measurement.entries_added))
-        <= len / MEASUREMENT_DIVISOR
+    [
+        (len, measurement.len),
+        (entries_added, measurement.entries_added),
+        (pending_count(stream), measurement.pending),
+    ]
+    .iter()
+    .all(|(now, then)| now.abs_diff(*then) <= len / MEASUREMENT_DIVISOR)
+}
+
+fn pending_count(stream: &Stream) -> u64 {
+    stream.groups.iter().map(|(_, group)| group.pending().len() as u64).sum()
 }
 
 /// Returns how much more the streams can borrow. It is negative if they must return memory.
 fn free_bytes(server: &Server) -> i64 {
+    if server.engine.store.is_tiered() {
+        let usable = server.config.tiered_storage_size.get() / 100 * DEVICE_PERCENT;
+        return usable as i64 - server.engine.store.device_bytes() as i64;
+    }
     let borrowed: u64 =
         server.engine.store.outboxes.with_all(|all| all.iter().map(Outbox::borrowed_bytes).sum());
     let max = server.config.maxmemory.get();
@@ -220,7 +249,7 @@ fn free_bytes(server: &Server) -> i64 {
     usable - (server.memory_above(0) + borrowed) as i64
 }
 
-/// Removes the oldest entries of a stream that is in memory, and counts those that a group has not read.
+/// Removes the oldest entries of a stream that is in memory, and counts those that a group still needs.
 fn trim(ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) {
     // Removing whole nodes needs no read from tiered storage.
     let is_approximate = ks.store.is_tiered();
@@ -234,17 +263,47 @@ fn trim(ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) {
     let (len, first_id) = (stream.entries.metadata().len, stream.entries.metadata().first_id);
     let position = position.filter(|(last_read, _)| *last_read < first_id);
     let unread = position.map_or(0, |(_, unread)| unread.saturating_sub(len));
+    let released = release_pending(stream);
     ks.propagate_as(|args| args.arg("XTRIM").arg(key.bytes).arg("MAXLEN").number(len));
+    // Valkey has no `XTRIM ... DELREF`.
+    for (group, ids) in &released {
+        for ids in ids.chunks(1024) {
+            ks.propagate_as(|args| {
+                let args = args.arg("XACK").arg(key.bytes).arg(group);
+                ids.iter().fold(args, |args, id| args.arg(&*id.to_text()))
+            });
+        }
+    }
+    let pending = released.iter().map(|(_, ids)| ids.len() as u64).max().unwrap_or(0);
     ks.changed_without_capture(key, NotifyClass::STREAM, "xtrim", trimmed as usize);
-    let first_loss = ks.store.outboxes.with(ks.db, key.bytes, |outbox| {
-        outbox.stats.trimmed += trimmed;
-        outbox.stats.trimmed_unread += unread;
-        (unread > 0 && outbox.stats.trimmed_unread == unread).then(|| outbox.stream.clone())
-    });
+    let first_loss =
+        ks.store.outboxes.with(ks.db, key.bytes, |Outbox { stats, stream, .. }| {
+            let is_first =
+                unread + pending > 0 && stats.trimmed_unread + stats.trimmed_pending == 0;
+            stats.trimmed += trimmed;
+            stats.trimmed_unread += unread;
+            stats.trimmed_pending += pending;
+            is_first.then(|| stream.clone())
+        });
     if let Some(name) = first_loss {
         tracing::warn!(
-            "The change feed {name} has trimmed entries that a consumer group has not read. \
-             Raise its maxlen and maxbytes, or add consumers"
+            "The change feed {name} has trimmed entries that a consumer group has not read or not \
+             acknowledged. Raise its maxlen and maxbytes, or add consumers"
         );
     }
+}
+
+/// Removes the IDs of trimmed entries from the pending entries lists, which would otherwise have no
+/// limit. Returns them with their groups.
+fn release_pending(stream: &mut Stream) -> Vec<(Vec<u8>, Vec<StreamId>)> {
+    let first_id = stream.entries.metadata().first_id;
+    let released = Vec::from_iter(stream.groups.iter().filter_map(|(name, group)| {
+        let ids = Vec::from_iter(group.pending().range(..first_id).map(|(id, _)| *id));
+        (!ids.is_empty()).then(|| (name.to_vec(), ids))
+    }));
+    for (name, ids) in &released {
+        let group = stream.groups.get_mut(name).expect("it was just listed");
+        ids.iter().for_each(|id| _ = group.remove_pending(*id));
+    }
+    released
 }

@@ -23,7 +23,7 @@ const DEFAULT_LEN_MAX: u64 = 1_000_000;
 const DEFAULT_BYTES_DIVISOR: u64 = 8;
 const DEFAULT_BYTES_MAX: u64 = 1 << 30;
 
-/// With any `maxbytes`, they reserve at most 1/N. A feed of evicted keys could otherwise evict all.
+/// With any `maxbytes`, they reserve at most 1/N of `maxmemory`. They could otherwise evict all keys.
 const BYTES_DIVISOR_MIN: u64 = 2;
 
 /// A lower `maxbytes` is probably a number without its unit.
@@ -70,7 +70,8 @@ pub struct StreamLimits {
     pub len: u64,
     /// The size that the entries can always have, in memory and in tiered storage.
     pub bytes: u64,
-    /// The size up to which entries that a consumer group still needs can use free memory.
+    /// The size up to which entries that a consumer group still needs can use free memory, or free
+    /// space in tiered storage.
     pub bytes_max: u64,
 }
 
@@ -251,6 +252,12 @@ impl ChangeFeeds {
         self.is_set() && accepts(&self.prefixes, key)
     }
 
+    /// Returns `true` if a key is the stream of a feed.
+    #[inline]
+    pub fn has_stream(&self, db: u16, key: &[u8]) -> bool {
+        self.is_set() && self.all().iter().any(|feed| feed.has_stream(db, key))
+    }
+
     /// Returns the feeds in the order of their definition.
     #[inline]
     pub fn all(&self) -> impl Deref<Target = Arc<Vec<ChangeFeed>>> + use<> {
@@ -286,25 +293,31 @@ impl Config {
         let feeds = self.change_feed.all();
         let ChangeFeed { len_max, bytes_max, .. } =
             *feeds.iter().find(|feed| feed.has_stream(db, stream))?;
-        let share = |limit: u64| {
-            let divisor = bytes_max.map_or(DEFAULT_BYTES_DIVISOR, |_| BYTES_DIVISOR_MIN);
-            (limit / divisor / feeds.len() as u64).clamp(BYTES_MIN, bytes_max.unwrap_or(u64::MAX))
-        };
-        let without_limit = bytes_max.unwrap_or(DEFAULT_BYTES_MAX);
-        let fixed = |bytes| StreamLimits::fixed(len_max, bytes);
+        let share =
+            |limit: u64| (limit / DEFAULT_BYTES_DIVISOR / feeds.len() as u64).max(BYTES_MIN);
+        let is_tiered = !self.tiered_storage_path.is_empty();
         let (maxmemory, quota) = (self.maxmemory.get(), self.database_limits.get(db).quota);
-        Some(match (maxmemory, quota) {
+        let (bytes, bytes_max) = match bytes_max {
+            Some(own) if is_tiered || maxmemory == 0 => (own, own),
+            Some(own) => {
+                let room = (maxmemory / BYTES_DIVISOR_MIN).max(BYTES_MIN);
+                let all =
+                    feeds.iter().filter_map(|it| it.bytes_max).map(|it| u128::from(it.min(room)));
+                let part = u128::from(room) * u128::from(own.min(room)) / all.sum::<u128>();
+                (own.min(part as u64).max(BYTES_MIN), own)
+            }
             // The old entries leave memory.
-            _ if !self.tiered_storage_path.is_empty() => {
-                fixed(share(self.tiered_storage_size.get()).min(without_limit))
+            None if is_tiered => {
+                (share(self.tiered_storage_size.get()).min(DEFAULT_BYTES_MAX), u64::MAX)
             }
-            (0, 0) => fixed(without_limit),
-            (_, 0) => {
-                StreamLimits { bytes_max: bytes_max.unwrap_or(u64::MAX), ..fixed(share(maxmemory)) }
+            None if quota > 0 => {
+                let bytes = share(if maxmemory == 0 { quota } else { quota.min(maxmemory) });
+                (bytes, bytes)
             }
-            (0, _) => fixed(share(quota)),
-            _ => fixed(share(quota.min(maxmemory))),
-        })
+            None if maxmemory > 0 => (share(maxmemory), u64::MAX),
+            None => (DEFAULT_BYTES_MAX, DEFAULT_BYTES_MAX),
+        };
+        Some(StreamLimits { len: len_max, bytes, bytes_max })
     }
 }
 

@@ -327,6 +327,7 @@ fn write_feeds(page: &mut Exposition, fields: &Fields<'_>) {
         ("appended", "tsubame_feed_appended_entries_total", Counter),
         ("trimmed", "tsubame_feed_trimmed_entries_total", Counter),
         ("trimmed_unread", "tsubame_feed_trimmed_unread_entries_total", Counter),
+        ("trimmed_pending", "tsubame_feed_trimmed_pending_entries_total", Counter),
         ("length", "tsubame_feed_entries", Gauge),
         ("lag", "tsubame_feed_lag_entries", Gauge),
         ("lag_ms", "tsubame_feed_lag_seconds", Gauge),

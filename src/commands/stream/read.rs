@@ -22,6 +22,10 @@ const STREAMS: Arg =
     Arg::block("streams", &[Arg::key("key").multiple(), Arg::string("id").multiple()])
         .token("STREAMS");
 /// Limits the total number of entries from all streams.
+/// The default `MAXSIZE` for the stream of a change feed. Many libraries send no `COUNT`, and one reply
+/// with a whole backlog would double its memory.
+const FEED_REPLY_BYTES_MAX: usize = 16 << 20;
+
 const MAX_COUNT: Arg = Arg::integer("max-count").token("MAXCOUNT").optional().since("8.10.0");
 /// Stops adding entries once the reply has this many bytes.
 const MAX_SIZE: Arg = Arg::integer("max-size").token("MAXSIZE").optional().since("8.10.0");
@@ -238,6 +242,13 @@ impl<'a> ReadRequest<'a> {
             return Err(CommandError::err("MAXCOUNT must be greater than or equal to COUNT"));
         }
         let half = streams.len() / 2;
+        let is_feed = |key| cx.server.config.change_feed.has_stream(cx.ks.db, key);
+        if [count, entries_max, bytes_max] == [usize::MAX; 3]
+            && !cx.ks.is_replay
+            && streams.first(half).iter().any(is_feed)
+        {
+            bytes_max = FEED_REPLY_BYTES_MAX;
+        }
         Ok(Self {
             count,
             entries_max,

@@ -112,11 +112,37 @@ fn entries_use_free_memory_until_they_are_acknowledged() {
     let client = &mut client;
     run(client, "XREADGROUP GROUP g fast COUNT 50 NOACK STREAMS feed >");
     run(client, "XREADGROUP GROUP g slow COUNT 1 STREAMS feed >");
-    run(client, "XREADGROUP GROUP g fast NOACK STREAMS feed >");
+    run(client, "XREADGROUP GROUP g fast COUNT 400 NOACK STREAMS feed >");
     wait_for_length(client, 350..=350);
     run(client, "XGROUP DELCONSUMER feed g slow");
     // An eighth of the memory holds 87 values.
     wait_for_length(client, 80..=87);
+}
+
+#[test]
+fn consumer_without_a_count_gets_a_backlog_in_parts() {
+    let (_server, mut client) = start_with_a_backlog();
+    let mut read =
+        || call(&mut client, "XREADGROUP GROUP g c STREAMS feed >").matches("expired").count();
+    let first = read();
+    assert!((300..400).contains(&first) && first + read() == 400, "{first}");
+}
+
+#[test]
+fn trimmed_entries_leave_the_pending_entries_lists_and_are_counted() {
+    let mut server = start(&["--change-feed", "feed maxlen=3", "--appendonly", "yes"]);
+    let client = &mut server.client();
+    run(client, "XGROUP CREATE feed g $ MKSTREAM");
+    for _ in 0..10 {
+        run(client, "INCR n");
+        wait_for_delivery(client);
+        run(client, "XREADGROUP GROUP g c STREAMS feed >");
+    }
+    assert_eq!([number(client, "trimmed_pending"), number(client, "trimmed_unread")], [7, 0]);
+    let pending = call(client, "XPENDING feed g");
+    assert!(pending.starts_with("[:3, "), "{pending}");
+    server.restart(&["--appendonly", "yes"]);
+    assert_eq!(call(&mut server.client(), "XPENDING feed g"), pending);
 }
 
 /// Regression test: the size was estimated from samples that were spread over the time.
@@ -155,11 +181,20 @@ fn paused_delivery_is_reported() {
 fn entries_in_tiered_storage_count_towards_maxbytes() {
     let server = start(&[DEMOTE_ALL, &["--change-feed", "feed"]].concat());
     let client = &mut server.client();
-    for _ in 0..400 {
-        let value = Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(40_000));
-        client.call(&[&b"SET"[..], b"k", &value]);
-    }
-    wait_for_delivery(client);
+    let value = Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(40_000));
+    let write = |client: &mut Client, count: usize| {
+        (0..count).for_each(|_| _ = client.call(&[&b"SET"[..], b"k", &value]));
+        wait_for_delivery(client);
+    };
+    write(client, 400);
     // An eighth of the device holds 210 values.
     assert!((100..230).contains(&entries(client).len()), "{}", call(client, "XLEN feed"));
+    // Unread entries also use the free space.
+    run(client, "XGROUP CREATE feed g $");
+    write(client, 600);
+    assert_eq!(number(client, "trimmed_unread"), 0);
+    write(client, 800);
+    wait_for_length(client, 700..=1200);
+    run(client, "XGROUP SETID feed g $");
+    wait_for_length(client, 100..=230);
 }

@@ -73,6 +73,8 @@ pub struct FeedStats {
     pub trimmed: u64,
     /// The trimmed entries that some consumer group had not read.
     pub trimmed_unread: u64,
+    /// Those that one had read and not acknowledged.
+    pub trimmed_pending: u64,
     pub length: u64,
     /// The entries that the slowest consumer group has not read, and about their greatest age.
     pub lag: u64,
@@ -88,6 +90,7 @@ pub struct Measurement {
     pub bytes: u64,
     pub len: u64,
     pub entries_added: u64,
+    pub pending: u64,
 }
 
 /// The oldest records of an outbox. It is not empty.

@@ -11,8 +11,17 @@ pub(super) fn feeds(out: &mut InfoWriter<'_>) {
     let feeds = out.server.config.change_feed.all();
     feeds.iter().for_each(|feed| outboxes.with(feed.db, feed.stream.as_bytes(), |_| ()));
     let describe = |outbox: &Outbox| {
-        let FeedStats { dropped, appended, trimmed, trimmed_unread, length, lag, lag_ms, .. } =
-            outbox.stats;
+        let FeedStats {
+            dropped,
+            appended,
+            trimmed,
+            trimmed_unread,
+            trimmed_pending,
+            length,
+            lag,
+            lag_ms,
+            ..
+        } = outbox.stats;
         let (stream, error) = (&outbox.stream, outbox.error.clone().filter(|_| !outbox.is_empty()));
         let status = match feeds.iter().any(|feed| feed.has_stream(stream.db, &stream.key)) {
             _ if error.is_some() => "failing",
@@ -22,7 +31,8 @@ pub(super) fn feeds(out: &mut InfoWriter<'_>) {
         };
         let line = format!(
             "db={},pending={},pending_bytes={},pending_age_ms={},dropped={dropped},\
-             appended={appended},trimmed={trimmed},trimmed_unread={trimmed_unread},length={length},\
+             appended={appended},trimmed={trimmed},trimmed_unread={trimmed_unread},\
+             trimmed_pending={trimmed_pending},length={length},\
              lag={lag},lag_ms={lag_ms},status={status},stream={}",
             stream.db,
             outbox.len(),
