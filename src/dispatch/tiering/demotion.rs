@@ -305,7 +305,7 @@ pub fn demotion_target_bytes(max: u64) -> u64 {
 }
 
 /// Returns the memory in use above which demotion is urgent.
-fn demotion_limit_bytes(max: u64) -> u64 {
+pub(super) fn demotion_limit_bytes(max: u64) -> u64 {
     let budget = memory_budget(max);
     budget - budget / RESERVE_DIVISOR
 }
