@@ -66,11 +66,12 @@ impl EventLoop {
     /// Takes over a connection from another worker.
     pub(super) fn adopt(&mut self, mut conn: Box<Conn>) {
         conn.client.conn = conn.client.info.conn();
+        // Input that has arrived on the way is read in this iteration, which a publish fence relies on.
+        conn.readable = true;
         let token = Token(self.conns.vacant_token());
         let registered = conn.socket.register(self.poll.registry(), token);
         let token = self.conns.insert(conn);
         match registered {
-            // It may have buffered requests. Registration reports any input in the socket.
             Ok(()) => self.enqueue(token),
             Err(error) => {
                 tracing::warn!("Failed to register a migrated client connection: {error}");

@@ -83,6 +83,26 @@ fn message_does_not_overtake_a_subscription_on_a_delayed_worker() {
     }
 }
 
+/// Regression test: a worker passed a migrated connection on, or released the fence, before it had read
+/// from that connection.
+#[test]
+fn message_does_not_overtake_a_subscription_that_migrates() {
+    let server = start(&["--threads", "4"]);
+    call(&mut server.client(), "SUBSCRIBE other");
+    let publisher = &mut server.client();
+    assert_replies(publisher, &[("DEBUG FAULT-INJECTION 100", "+OK")]);
+    for round in 0..15 {
+        let subscriber = &mut server.client();
+        // The worker is busy with these when the subscription arrives, and then migrates the connection.
+        send(subscriber, &["ACL GENPASS"; 500]);
+        thread::sleep(GAP * 2);
+        send(subscriber, &["SUBSCRIBE room"]);
+        thread::sleep(GAP);
+        publish(publisher, &["PUBLISH room hello"]);
+        assert_eq!(count_messages(subscriber, "hello"), 1, "round {round}");
+    }
+}
+
 #[test]
 fn message_that_directly_follows_a_subscription_is_received_under_load() {
     const JOINS: usize = 30;
