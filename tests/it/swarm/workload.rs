@@ -37,7 +37,7 @@ use rand::{Rng, SeedableRng};
 
 use super::deployment::{Addresses, Command, Router, command, redirection, text};
 use super::plan::{Feature, Plan};
-use super::{pubsub, search, sketches, time_series, vector_set};
+use super::{feed, pubsub, search, sketches, time_series, vector_set};
 use crate::support::Reply;
 
 pub(super) const LISTS: usize = 8;
@@ -172,7 +172,7 @@ impl<'a> Workload<'a> {
     pub(super) fn step(&mut self) {
         let group = self.rng.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.rng.random_range(0..30) {
+        match self.rng.random_range(0..31) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -228,6 +228,10 @@ impl<'a> Workload<'a> {
                 );
             }
             29 if has(Feature::Expiry) => self.write_large_values(group),
+            30 if has(Feature::Feed) => {
+                let (route, command) = feed::consume(self.plan, &mut self.rng);
+                self.send(route, &[command]);
+            }
             _ => {}
         }
     }
