@@ -1,6 +1,5 @@
 //! The task that empties the outboxes, and its part of the cron.
 
-use tsubame_base::shard::ShardSet;
 use tsubame_config::StreamLimits;
 use tsubame_storage::feed::{Action, Batch, StreamName};
 use tsubame_storage::keyspace::{Key, key_slot};
@@ -54,7 +53,12 @@ pub fn cron(executor: &mut Executor) {
     let feeds = server.config.change_feed.all().clone();
     let is_defined = |it: &StreamName| feeds.iter().any(|feed| feed.has_stream(it.db, &it.key));
     let outboxes = &server.engine.store.outboxes;
-    if outboxes.tick(server.replication.is_replica(), is_defined) {
+    let is_local = |it: &StreamName| {
+        let slot = key_slot(&it.key);
+        !server.replication.is_replica()
+            && server.sharding().is_none_or(|cluster| cluster.map().is_owned_by_my_shard(slot))
+    };
+    if outboxes.tick(server.replication.is_replica(), is_defined, is_local) {
         server.post(executor.worker_id, Message::DeliverChanges);
     }
     if feeds.is_empty() && outboxes.with_all(<[_]>::is_empty) || !executor.enter_batch() {
@@ -89,7 +93,7 @@ fn declare(executor: &mut Executor, is_defined: impl Fn(&StreamName) -> bool) {
             );
         }
         if is_missing {
-            executor.keyspace(0).capture_missing_feed(&stream);
+            executor.keyspace(0).capture_gap(&stream, "undefined");
         }
         if stream.db < executor.store().databases() {
             executor.effects.log.push_feed_message(stream.message(Action::Declare(is_defined)));
@@ -134,20 +138,13 @@ pub(super) fn remove(executor: &mut Executor, stream: &StreamName, batch: &Batch
     }
 }
 
-/// Like [`remove`], as a transaction of its own.
-pub(super) fn commit_removal(
-    executor: &mut Executor,
-    stream: &StreamName,
-    batch: &Batch,
-) -> Result<(), Stop> {
-    executor.with_shards(&ShardSet::EMPTY, |executor| remove(executor, stream, batch))
-}
-
-/// Leaves the records for the next cron tick, because of an `error` if there is one.
+/// Leaves the records for the next cron tick, because of an `error` if there is one. A probe that
+/// fails is no error.
 pub(super) fn postpone(server: &Server, stream: &StreamName, error: Option<String>) {
     let is_first_error = server.engine.store.outboxes.with(stream.db, &stream.key, |outbox| {
         (outbox.is_postponed, outbox.has_sender) = (true, false);
-        error.clone().is_some_and(|error| outbox.error.replace(error).is_none())
+        let error = error.clone().filter(|_| !outbox.is_empty());
+        error.is_some_and(|error| outbox.error.replace(error).is_none())
     });
     if let Some(error) = error.filter(|_| is_first_error) {
         tracing::warn!("Failed to deliver the change feed {stream}, and retrying: {error}");
@@ -179,8 +176,9 @@ fn deliver(executor: &mut Executor, stream: &StreamName) -> Result<(), Stop> {
 fn append_batch(executor: &mut Executor, stream: &StreamName, key: &Key<'_>) -> CommandResult {
     let server = executor.server.clone();
     // The entries follow their changes in the same log, so those need not be durable yet.
-    let batch = server.engine.store.outboxes.with(stream.db, key.bytes, |it| it.batch(u64::MAX));
-    let Some(batch) = batch else { return Ok(()) };
+    let batch =
+        server.engine.store.outboxes.with(stream.db, key.bytes, |it| it.next_batch(u64::MAX));
+    let Some(batch) = batch.filter(|batch| !batch.is_probe()) else { return Ok(()) };
     let ks = &mut executor.keyspace(stream.db);
     // Only a stream that has been idle can need a read.
     if ks.is_cold(key.id()) {

@@ -4,9 +4,11 @@
 //! `docs/internals/change-feeds.md`. This module does not know what a record says.
 
 mod delivery;
+mod reply;
 mod sender;
 mod stream;
 
 pub use delivery::{cron, delivery_task};
-pub use sender::{APPEND_COMMAND, REPLICATED_REPLY};
+pub use reply::AppendReply;
+pub use sender::APPEND_COMMAND;
 pub use stream::append;

@@ -4,22 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tsubame_base::protocol::OwnedArgs;
+use tsubame_base::shard::ShardSet;
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::{Batch, Record, StreamName};
+use tsubame_storage::feed::{Action, Batch, Position, Record, StreamName};
 
-use super::delivery::{Route, commit_removal, postpone, route};
+use super::delivery::{Route, postpone, remove, route};
+use super::reply::AppendReply;
 use crate::dispatch::{Executor, on_worker};
 use crate::migration::{Migration, ask_and_poll};
 use crate::persistence::reply_release_offset;
 use crate::server::Server;
-use crate::server::command::{CommandResult, Stop};
+use crate::server::command::{CommandError, Stop};
 
 /// The internal command `XADD-RECORDS key maxlen maxbytes records`.
 pub const APPEND_COMMAND: &str = "xadd-records";
-
-/// Its reply once the replicas have all entries that the connection has added. Until then, the
-/// sender repeats the command without records.
-pub const REPLICATED_REPLY: &str = "replicated";
 
 /// How often a sender checks whether changes have become durable, or a pause has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -27,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 enum Step {
     Send(Batch, (String, u16)),
     /// Holds the batch that has been delivered, if it is not removed yet.
-    Wait(Option<Batch>),
+    Wait(Option<(Batch, AppendReply)>),
     End,
 }
 
@@ -47,7 +45,7 @@ async fn run(server: Arc<Server>, stream: StreamName) {
         delivered = match step.await {
             Some(Step::Send(batch, address)) => match send(&server, &stream, &batch, address).await
             {
-                Ok(()) => Some(batch),
+                Ok(reply) => Some((batch, reply)),
                 Err(error) => return postpone(&server, &stream, Some(error.to_string())),
             },
             Some(Step::Wait(delivered)) => {
@@ -64,15 +62,18 @@ async fn run(server: Arc<Server>, stream: StreamName) {
 fn next_step(
     executor: &mut Executor,
     stream: &StreamName,
-    delivered: &mut Option<Batch>,
+    delivered: &mut Option<(Batch, AppendReply)>,
 ) -> Result<Step, Stop> {
     let server = executor.server.clone();
     let route = route(executor, &stream.key);
-    if let Some(batch) = delivered.as_ref().filter(|_| !server.replication.is_replica()) {
+    if let Some((batch, reply)) = delivered.as_ref().filter(|_| !server.replication.is_replica()) {
         if let Route::Later = route {
             return Ok(Step::Wait(delivered.take()));
         }
-        commit_removal(executor, stream, batch)?;
+        executor.with_shards(&ShardSet::EMPTY, |executor| {
+            remove(executor, stream, batch);
+            renew_receipt(executor, stream, batch, reply);
+        })?;
     }
     let Route::Remote(host, port) = route else {
         let error =
@@ -84,8 +85,9 @@ fn next_step(
     let offset =
         if server.engine.oplog.is_enabled() { reply_release_offset(&server) } else { u64::MAX };
     Ok(server.engine.store.outboxes.with(stream.db, &stream.key, |outbox| {
-        outbox.has_sender = !outbox.is_empty();
-        match outbox.batch(offset) {
+        let batch = outbox.next_batch(offset);
+        outbox.has_sender = batch.is_some() || !outbox.is_empty();
+        match batch {
             Some(batch) => Step::Send(batch, (host, port)),
             None if outbox.has_sender => Step::Wait(None),
             None => Step::End,
@@ -93,12 +95,33 @@ fn next_step(
     }))
 }
 
+/// Logs the position up to which the stream has the records of this node. Reports a gap if it has lost
+/// some that were removed earlier.
+fn renew_receipt(executor: &mut Executor, stream: &StreamName, batch: &Batch, reply: &AppendReply) {
+    let old = executor.store().outboxes.with(stream.db, &stream.key, |outbox| outbox.receipt);
+    if old.is_some_and(|old| old.was_lost_before(reply.term_start)) {
+        tracing::warn!(
+            "The change feed {stream} has a gap: the node of its stream has lost entries in a \
+             failover or a restart"
+        );
+        executor.keyspace(0).capture_gap(stream, "lost");
+    }
+    let new = match old.filter(|_| batch.is_probe()) {
+        // Later entries belong to other nodes. A client may also have deleted the stream.
+        Some(old) => Position { last_id: old.last_id.min(reply.end.last_id), ..reply.end },
+        None => reply.end,
+    };
+    if old != Some(new) {
+        executor.effects.log.push_feed_message(stream.message(Action::Receipt(new)));
+    }
+}
+
 async fn send(
     server: &Server,
     stream: &StreamName,
     batch: &Batch,
     address: (String, u16),
-) -> CommandResult {
+) -> Result<AppendReply, CommandError> {
     let limits = server.config.feed_stream_limits(stream.db, &stream.key);
     let limits = limits.unwrap_or(StreamLimits::NONE);
     let [len, bytes] = [limits.len, limits.bytes].map(|limit| limit.to_string());
@@ -109,8 +132,9 @@ async fn send(
     // Waiting for a slow replica of that node must not end in dropped changes.
     let name = stream.clone();
     let is_done = move |server: &Server, reply: &[u8]| {
-        reply == REPLICATED_REPLY.as_bytes()
+        AppendReply::parse(reply).is_none_or(|reply| reply.is_replicated)
             || server.engine.store.outboxes.with(name.db, &name.key, |it| it.is_filling_up())
     };
-    ask_and_poll(server, address, stream.db, &command, (&poll, Box::new(is_done))).await
+    let reply = ask_and_poll(server, address, stream.db, &command, (&poll, Box::new(is_done)));
+    AppendReply::parse(&reply.await?).ok_or(CommandError::err("its node has sent an invalid reply"))
 }

@@ -11,6 +11,7 @@ use tsubame_types::stream::{
 
 use crate::server::Server;
 use crate::server::command::{CommandError, CommandResult};
+use crate::server::tiering::FILL_PERCENT;
 
 /// The stream is measured each time that it has grown by 1/N of `maxbytes`, or that 1/N of its entries
 /// have changed.
@@ -25,9 +26,8 @@ const SAMPLE_DIVISOR: usize = 32;
 /// measurement.
 const FREE_MEMORY_DIVISOR: u64 = 16;
 
-/// With tiered storage, they fill the device up to this percentage, which is below the level at which
-/// keys are evicted.
-const DEVICE_PERCENT: u64 = 70;
+/// With tiered storage, they fill the device up to this percentage, at which no keys are evicted.
+const DEVICE_PERCENT: u64 = FILL_PERCENT - 2;
 
 /// Adds an entry for each record, and logs them as `XADD`. Nothing has changed after an error.
 ///
@@ -44,6 +44,7 @@ pub fn append<'r>(
 ) -> CommandResult {
     let (db, now_ms, outboxes) = (ks.db, ks.now_ms, &server.engine.store.outboxes);
     let stream = ks.write_or_create::<Stream>(key)?;
+    let previous_id = stream.entries.metadata().last_id;
     let first_id = stream.entries.next_id(now_ms).filter(|id| id.ms < u64::MAX);
     let first_id = first_id.ok_or(CommandError::err("The stream has exhausted its IDs"))?;
     stream.entries.load_last_node(loader)?;
@@ -58,6 +59,7 @@ pub fn append<'r>(
         bytes += record.size() as u64;
     }
     let must_measure = outboxes.with(db, key.bytes, |outbox| {
+        outbox.term_start(previous_id);
         let stats = &mut outbox.stats;
         stats.appended += records.len() as u64;
         let left =
@@ -65,10 +67,15 @@ pub fn append<'r>(
         stats.unmeasured_bytes = left.unwrap_or(u64::MAX);
         left.is_none()
     });
-    let len_max = match must_measure {
-        true => fit(server, (db, key), (stream, measure(server, stream)), limits, false),
-        false => limits.len,
-    };
+    let mut len_max = limits.len;
+    if must_measure {
+        // Only the cron returns memory that other keys need. Within a round of requests, the figure for
+        // the free memory can still include what the stream has just borrowed.
+        let kept = outboxes.with(db, key.bytes, |outbox| outbox.borrowed_bytes());
+        let fit = Fit::new(server, stream, measure(server, stream), limits, kept);
+        outboxes.with(db, key.bytes, |outbox| fit.record(outbox));
+        len_max = fit.len_max;
+    }
     let is_too_long = stream.entries.metadata().len > len_max;
     if ks.is_logged() {
         for (id, record) in entries() {
@@ -107,17 +114,16 @@ pub(super) fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may
     // A stream on the SSD has not changed.
     if let Some(Obj::Stream(stream)) = (!found.is_stub()).then(|| found.obj()).flatten() {
         set_lag(measure_lag(stream, ks.now_ms));
-        let limits = server.config.feed_stream_limits(db, key.bytes);
-        if let Some(limits) = limits
-            && let last = outboxes.with(db, key.bytes, |outbox| outbox.stats.measurement)
-            && let size = if is_current(last, stream) { last } else { measure(server, stream) }
-            && let len_max = fit(server, (db, key), (stream, size), limits, true)
+        if let Some(limits) = server.config.feed_stream_limits(db, key.bytes) {
+            let last = outboxes.with(db, key.bytes, |outbox| outbox.stats.measurement);
+            let size = if is_current(last, stream) { last } else { measure(server, stream) };
+            let fit = Fit::new(server, stream, size, limits, 0);
+            outboxes.with(db, key.bytes, |outbox| fit.record(outbox));
             // With tiered storage, a trim removes only whole nodes.
-            && let slack = if ks.store.is_tiered() { len_max / MEASUREMENT_DIVISOR } else { 0 }
-            && stream.entries.metadata().len > len_max + slack
-            && may_write
-        {
-            trim(ks, key, len_max);
+            let slack = if ks.store.is_tiered() { fit.len_max / MEASUREMENT_DIVISOR } else { 0 };
+            if may_write && stream.entries.metadata().len > fit.len_max + slack {
+                trim(ks, key, fit.len_max);
+            }
         }
     }
     if may_write {
@@ -155,40 +161,47 @@ fn read_position(stream: &Stream) -> Option<(StreamId, u64)> {
     Some((slowest.last_id, if slowest.last_id >= metadata.last_id { 0 } else { unread }))
 }
 
-/// Returns the length at which a stream meets its limits, if its entries are of average size. Records
-/// the memory that it borrows at that length.
-///
-/// Only the cron `returns_memory` that other keys need. Within a round of requests, the figure for the
-/// free memory can still include what a stream has just borrowed.
-fn fit(
-    server: &Server,
-    (db, key): (u16, &Key<'_>),
-    (stream, size): (&Stream, Measurement),
-    limits: StreamLimits,
-    returns_memory: bool,
-) -> u64 {
-    let outboxes = &server.engine.store.outboxes;
-    let (bytes, len) = (u128::from(size.bytes.max(1)), u128::from(size.len.max(1)));
-    let fitting = |limit: u64| (len * u128::from(limit) / bytes).clamp(1, limits.len.into()) as u64;
-    let kept =
-        if returns_memory { 0 } else { outboxes.with(db, key.bytes, |it| it.borrowed_bytes()) };
-    // Measuring a device takes time.
-    let free_bytes = if size.bytes > limits.bytes / 2 { free_bytes(server) } else { 0 };
-    let bytes_max = size.bytes.saturating_add_signed(free_bytes);
-    let bytes_max = bytes_max.max(limits.bytes + kept).min(limits.bytes_max);
-    let (reserved_len, allowed_len) = (fitting(limits.bytes), fitting(bytes_max));
-    let len_max = match allowed_len > reserved_len {
-        true => needed_len(stream, reserved_len).min(allowed_len),
-        false => reserved_len,
-    };
-    let kept_bytes = (bytes * u128::from(stream.entries.metadata().len.min(len_max)) / len) as u64;
-    outboxes.with(db, key.bytes, |outbox| {
-        outbox.stats.measurement = size;
-        if !server.engine.store.is_tiered() {
-            outbox.set_borrowed_bytes(kept_bytes.min(bytes_max).saturating_sub(limits.bytes));
-        }
-    });
-    len_max
+/// How a stream meets its limits, if its entries are of average size.
+struct Fit {
+    size: Measurement,
+    len_max: u64,
+    /// The memory that it borrows at that length.
+    borrowed_bytes: u64,
+}
+
+impl Fit {
+    /// The stream can borrow `kept` bytes even if they are not free.
+    fn new(
+        server: &Server,
+        stream: &Stream,
+        size: Measurement,
+        limits: StreamLimits,
+        kept: u64,
+    ) -> Self {
+        let (bytes, len) = (u128::from(size.bytes.max(1)), u128::from(size.len.max(1)));
+        let fitting =
+            |limit: u64| (len * u128::from(limit) / bytes).clamp(1, limits.len.into()) as u64;
+        // Measuring a device takes time.
+        let free_bytes = if size.bytes > limits.bytes / 2 { free_bytes(server) } else { 0 };
+        let bytes_max = size.bytes.saturating_add_signed(free_bytes);
+        let bytes_max = bytes_max.max(limits.bytes + kept).min(limits.bytes_max);
+        let (reserved_len, allowed_len) = (fitting(limits.bytes), fitting(bytes_max));
+        let len_max = match allowed_len > reserved_len {
+            true => needed_len(stream, reserved_len).min(allowed_len),
+            false => reserved_len,
+        };
+        let trimmed_size = bytes * u128::from(stream.entries.metadata().len.min(len_max)) / len;
+        let borrowed_bytes = match server.engine.store.is_tiered() {
+            true => 0,
+            false => (trimmed_size as u64).min(bytes_max).saturating_sub(limits.bytes),
+        };
+        Self { size, len_max, borrowed_bytes }
+    }
+
+    fn record(&self, outbox: &mut Outbox) {
+        outbox.stats.measurement = self.size;
+        outbox.set_borrowed_bytes(self.borrowed_bytes);
+    }
 }
 
 /// Returns the length that keeps all unread and pending entries, but at least `len_min`.

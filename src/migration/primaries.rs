@@ -18,7 +18,7 @@ use super::{MigrateTarget, Migration};
 use crate::dispatch::Ticket;
 use crate::replication::{connect, primary_credentials};
 use crate::server::Server;
-use crate::server::command::{CommandError, CommandResult};
+use crate::server::command::CommandError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -108,19 +108,19 @@ pub(super) async fn ask_primary(
 }
 
 /// Sends a command that can be repeated safely to one node. Then sends `poll` on the same connection,
-/// every millisecond, until `is_done` accepts a reply.
+/// every millisecond, until `is_done` accepts a reply. Returns the reply to the command.
 pub async fn ask_and_poll(
     server: &Server,
     (host, port): (String, u16),
     db: u16,
     command: &OwnedArgs,
     (poll, is_done): (&OwnedArgs, IsDone),
-) -> CommandResult {
+) -> Result<Vec<u8>, CommandError> {
     let mut bytes = Vec::new();
     write_command(&mut bytes, poll.view().iter());
     let request =
         Request { poll: Some((bytes, is_done)), ..Request::new(server, db, &command.view()) };
-    ask(server, &MigrateTarget { host, port }, &request).await.map(drop)
+    ask(server, &MigrateTarget { host, port }, &request).await
 }
 
 type IsDone = Box<dyn Fn(&Server, &[u8]) -> bool + Send + Sync>;
@@ -146,6 +146,25 @@ impl Request {
         write_command(&mut request.bytes, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
         write_command(&mut request.bytes, command.iter());
         request
+    }
+
+    async fn send(
+        &self,
+        server: &Server,
+        connection: &mut MigrateConnection,
+    ) -> Result<Vec<u8>, PeerError> {
+        let Self { bytes, poll, preamble_count, time_limit } = self;
+        let bytes_max =
+            usize::try_from(server.config.proto_max_bulk_len.get()).unwrap_or(usize::MAX);
+        let reply = connection.query(bytes, *preamble_count, bytes_max, *time_limit).await?;
+        let mut last = reply.clone();
+        while let Some((poll, is_done)) = poll
+            && !is_done(server, &last)
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            last = connection.query(poll, 0, bytes_max, *time_limit).await?;
+        }
+        Ok(reply.into())
     }
 }
 
@@ -181,7 +200,6 @@ async fn ask(
     let replied =
         |text: &str| CommandError::text(format!("the node {host}:{port} replied: {text}"));
     let time_limit = Duration::from_millis(server.config.node_timeout_ms());
-    let bytes_max = usize::try_from(server.config.proto_max_bulk_len.get()).unwrap_or(usize::MAX);
     let cache = &Migration::of(server).primary_connections;
     loop {
         let cached = cache.take(target);
@@ -193,19 +211,11 @@ async fn ask(
                 Err(_) => return Err(unreachable()),
             },
         };
-        let Request { bytes, poll, preamble_count, time_limit } = request;
-        let mut result = connection.query(bytes, *preamble_count, bytes_max, *time_limit).await;
-        while let Some((poll, is_done)) = poll
-            && result.as_ref().is_ok_and(|reply| !is_done(server, reply))
-        {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            result = connection.query(poll, 0, bytes_max, *time_limit).await;
-        }
-        match result {
+        match request.send(server, &mut connection).await {
             Ok(reply) => {
                 connection.last_used = Instant::now();
                 cache.put(target, connection);
-                return Ok(reply.into());
+                return Ok(reply);
             }
             // The node has probably closed this connection, and the other cached ones too.
             Err(PeerError::Io(_)) if was_cached => cache.evict(|other, _| other == target),

@@ -23,7 +23,7 @@ const EVICTION_STEP_BLOCKS: u64 = 2;
 
 /// Eviction keeps the device this full. Defragmentation then writes at most about 1.5 bytes for
 /// each new byte.
-const FILL_PERCENT: u64 = 72;
+pub const FILL_PERCENT: u64 = 72;
 
 /// Displaced keys are forgotten after this time, so that a lasting change of the workload shifts
 /// the memory gradually.

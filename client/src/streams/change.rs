@@ -28,7 +28,7 @@ pub enum FeedEntry {
     Gap {
         /// Identifies the gap, like [`Change::id`].
         id: Bytes,
-        /// `overflow`, `swapdb`, `flush` or `undefined`.
+        /// `overflow`, `lost`, `swapdb`, `flush` or `undefined`.
         reason: String,
     },
 }

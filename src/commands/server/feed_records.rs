@@ -2,13 +2,15 @@
 
 use tsubame_base::protocol::Args;
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::Record;
+use tsubame_storage::feed::{Position, Record};
+use tsubame_storage::keyspace::Obj;
+use tsubame_types::stream::StreamId;
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::feed::{APPEND_COMMAND, REPLICATED_REPLY, append};
+use crate::feed::{APPEND_COMMAND, AppendReply, append};
 
 /// For a feed that this node defines, it is not refused above `maxmemory`: the records exist already,
 /// and the stream is trimmed.
@@ -47,18 +49,24 @@ fn xadd_records(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         None => limits,
     };
     let records = Record::parse_list(args.at(4)).ok_or(CommandError::err("invalid records"))?;
-    let mut end = cx.client.write_offset;
+    let (key, mut offset) = (cx.ks.key(args.at(1)), cx.client.write_offset);
     if !records.is_empty() {
-        let (key, loader) = (cx.ks.key(args.at(1)), &mut cx.node_loader());
+        let loader = &mut cx.node_loader();
         append(cx.server, &mut cx.ks, &key, records.iter().copied(), limits, loader)?;
-        end = u64::MAX;
+        offset = u64::MAX;
     }
+    let last_id = match cx.ks.peek(&key).as_ref().and_then(|found| found.obj()) {
+        Some(Obj::Stream(stream)) => stream.entries.metadata().last_id,
+        _ => StreamId::ZERO,
+    };
+    let term_start = cx.ks.store.outboxes.with(cx.ks.db, key.bytes, |it| it.term_start(last_id));
     // With strong consistency, the reply itself waits for the commit.
     let timeout_ms = cx.server.config.node_timeout_ms();
     let must_wait = cx.server.strong().is_none()
-        && cx.server.replication.has_live_replica_behind(end, timeout_ms);
+        && cx.server.replication.has_live_replica_behind(offset, timeout_ms);
     cx.ks.effects.needs_acks |= must_wait && !records.is_empty();
-    cx.reply.bulk_str(if must_wait { "pending" } else { REPLICATED_REPLY });
+    let end = Position { last_id, ..term_start };
+    cx.reply.bulk(&AppendReply { term_start, end, is_replicated: !must_wait }.to_bytes());
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use crate::migration::slots::{
 use crate::strong::Cluster;
 use crate::support::commands::call;
 use crate::support::feed::{stat, wait_for_delivery};
-use crate::support::{Reply, Server, wait_until};
+use crate::support::{DEMOTE_ALL, Reply, Server, wait_until};
 use crate::tools::cluster::{address, fail, finish, spawn, succeed};
 
 const FEED: &[&str] = &["--change-feed", "feed"];
@@ -20,6 +20,35 @@ fn start_nodes() -> [Server; 3] {
     let nodes = [(); 3].map(|()| Server::start(&[OPTIONS, FEED].concat()));
     form_cluster(&nodes.each_ref());
     nodes
+}
+
+/// Adds a replica to the node of the stream.
+fn start_with_replica_of_stream() -> ([Server; 3], Server) {
+    let nodes = start_nodes();
+    let replica = replica_of(&nodes[1], &[OPTIONS, FEED].concat());
+    let all = Vec::from_iter(nodes.iter().chain([&replica]));
+    wait_for_cluster("all nodes are connected, and no epochs collide", &all, || {
+        all.iter().map(|node| node_text(node, "CLUSTER NODES")).all(|text| {
+            let primaries = text.lines().filter(|line| line.contains("master "));
+            let epochs = BTreeSet::from_iter(primaries.map(|line| line.split(' ').nth(6)));
+            text.matches(" connected").count() == all.len()
+                && text.contains("slave ")
+                && epochs.len() == nodes.len()
+        })
+    });
+    wait_until_up(&replica);
+    (nodes, replica)
+}
+
+fn wait_until_up(node: &Server) {
+    wait_for_cluster("the node knows all slots", &[node], || {
+        node_text(node, "CLUSTER INFO").contains("cluster_state:ok")
+    });
+}
+
+/// Returns the value of each entry, or the reason of a gap.
+fn values_and_gaps(node: &Server) -> Vec<String> {
+    entries(&mut node.client()).iter().map(|it| it.text("value") + &it.text("reason")).collect()
 }
 
 #[test]
@@ -81,10 +110,10 @@ fn migration_fails_while_a_flush_is_undelivered() {
 /// The node timeout is too long to end the wait for the replica.
 #[test]
 #[ignore = "slow"]
-fn neither_mass_expiry_nor_a_stopped_replica_makes_a_node_drop_changes() {
-    let [first, second, _] = &start_nodes();
-    let (writer, replica) = (&mut first.client(), replica_of(second, &[OPTIONS, FEED].concat()));
-    for node in [first, second] {
+fn stopped_replica_causes_a_gap_only_if_it_is_promoted() {
+    let ([first, mut second, _third], replica) = start_with_replica_of_stream();
+    let writer = &mut first.client();
+    for node in [&first, &second] {
         assert_eq!(define(&mut node.client(), "feed events=expired maxbytes=1mb"), "+OK");
     }
     run(writer, "CONFIG SET string-compression no; DEBUG SET-ACTIVE-EXPIRE 0");
@@ -92,8 +121,84 @@ fn neither_mass_expiry_nor_a_stopped_replica_makes_a_node_drop_changes() {
     replica.while_stopped(|| {
         run(writer, "DEBUG SET-ACTIVE-EXPIRE 1");
         wait_until("all have expired", || call(writer, "DBSIZE") == ":0");
+        assert_eq!(stat(writer, "dropped"), "0");
+        second.kill();
     });
-    assert_eq!(stat(writer, "dropped"), "0");
+    ok(&replica, "CLUSTER FAILOVER TAKEOVER");
+    wait_for_delivery(writer);
+    let last = call_node(&replica, "XREVRANGE feed + - COUNT 1");
+    assert!(last.ends_with(r#""event", "gap", "reason", "lost"]]]"#), "{last:.200}");
+}
+
+/// No write follows the failover, so only a probe can find the loss.
+#[test]
+fn failover_that_loses_entries_leaves_a_gap() {
+    let ([first, mut second, _third], replica) = start_with_replica_of_stream();
+    let writer = &mut first.client();
+    run(writer, "INCR {b}n");
+    wait_for_delivery(writer);
+    replica.while_stopped(|| {
+        assert_eq!(call_node(&second, "CLIENT KILL TYPE replica"), ":1");
+        run(writer, "INCR {b}n");
+        wait_for_delivery(writer);
+        second.kill();
+    });
+    ok(&replica, "CLUSTER FAILOVER TAKEOVER");
+    // The entry of another node hides the loss from the last ID of the stream.
+    run(&mut replica.client(), "SET {feed}k other");
+    wait_until("the gap arrives", || call_node(&replica, "XLEN feed") == ":3");
+    run(writer, "INCR {b}n");
+    wait_for_delivery(writer);
+    let mut found = values_and_gaps(&replica);
+    found[1..3].sort();
+    assert_eq!(found, ["1", "lost", "other", "3"]);
+}
+
+#[test]
+fn failover_that_loses_nothing_leaves_no_gap() {
+    let ([first, mut second, _third], replica) = start_with_replica_of_stream();
+    let writer = &mut first.client();
+    run(writer, "INCR {b}n");
+    wait_for_delivery(writer);
+    replica.while_stopped(|| {
+        assert_eq!(call_node(&second, "CLIENT KILL TYPE replica"), ":1");
+        // This entry is lost with its change. The probe must not take it for one of its own node.
+        run(&mut second.client(), "SET {feed}k lost-too; CONFIG RESETSTAT");
+        wait_until("a probe has arrived", || {
+            node_text(&second, "INFO commandstats").contains("xadd-records")
+        });
+        second.kill();
+    });
+    ok(&replica, "CLUSTER FAILOVER TAKEOVER");
+    run(writer, "INCR {b}n");
+    wait_for_delivery(writer);
+    assert_eq!(values_and_gaps(&replica), ["1", "2"]);
+}
+
+#[test]
+fn restart_of_the_whole_cluster_leaves_a_gap_if_the_stream_is_behind() {
+    for (persistence, tier) in
+        [(["--save", "3600 1"], &[][..]), (["--appendonly", "yes"], DEMOTE_ALL)]
+    {
+        let sender_options = [OPTIONS, FEED, &persistence].concat();
+        let stream_options = [OPTIONS, FEED, &["--save", "3600 1"], tier].concat();
+        let mut nodes =
+            [&sender_options, &stream_options, &sender_options].map(|it| Server::start(it));
+        form_cluster(&nodes.each_ref());
+        let [first, second, _] = &mut nodes;
+        for is_saved in [true, false] {
+            wait_until("the write is accepted", || call_node(first, "INCR {b}n").starts_with(':'));
+            wait_for_delivery(&mut first.client());
+            if is_saved {
+                ok(second, "SAVE");
+            }
+            second.kill();
+            first.restart(&sender_options);
+            second.start_again(&stream_options);
+        }
+        wait_until("the gap arrives", || call_node(second, "XLEN feed") == ":2");
+        assert_eq!(values_and_gaps(second), ["1", "lost"], "{persistence:?}");
+    }
 }
 
 #[test]
@@ -135,9 +240,7 @@ fn records_wait_for_the_replica_of_the_stream_and_survive_a_failover() {
         run(writer, "INCR {b}n");
         wait_until("the entry exists", || call(reader, "XLEN feed") == ":1");
         assert_eq!(stat(writer, "pending"), "1");
-        wait_for_cluster("the replica knows all slots", &[&first_replica], || {
-            node_text(&first_replica, "CLUSTER INFO").contains("cluster_state:ok")
-        });
+        wait_until_up(&first_replica);
         ok(&first_replica, "CLUSTER FAILOVER TAKEOVER");
     });
     wait_until("the key has moved", || call_node(&first_replica, "INCR {b}n") == ":2");

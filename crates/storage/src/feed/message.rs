@@ -8,6 +8,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::position::Position;
 use super::record::{Record, put_string, take_string};
 
 pub(crate) const MESSAGE_PREFIX: &[u8] = b"tsubame-feed:";
@@ -16,6 +17,7 @@ const ADD: u8 = b'A';
 const REMOVE: u8 = b'R';
 const DISCARD: u8 = b'D';
 const DECLARE: u8 = b'F';
+const RECEIPT: u8 = b'P';
 
 /// The stream of a feed, which also identifies its outbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +42,8 @@ pub enum Action<'a> {
     Discard(&'a [[u8; 2]]),
     /// Says whether the primary defines the feed.
     Declare(bool),
+    /// A stream on another node has all removed records up to this position.
+    Receipt(Position),
 }
 
 impl StreamName {
@@ -64,6 +68,7 @@ impl<'a> Message<'a> {
             (&REMOVE, id) => Action::Remove(id),
             (&DISCARD, slots) => Action::Discard(slots.as_chunks().0),
             (&DECLARE, flag) => Action::Declare(flag == b"1"),
+            (&RECEIPT, position) => Action::Receipt(Position::parse(position)?.0),
             _ => return None,
         };
         Some(Self { db: u16::from_le_bytes(*db), stream, action })
@@ -75,6 +80,10 @@ impl<'a> Message<'a> {
             Action::Remove(id) => (REMOVE, id),
             Action::Discard(slots) => (DISCARD, slots.as_flattened()),
             Action::Declare(is_defined) => (DECLARE, &if is_defined { b"1" } else { b"0" }[..]),
+            Action::Receipt(position) => {
+                write_head(out, (self.db, self.stream), RECEIPT);
+                return position.write(out);
+            }
         };
         write_head(out, (self.db, self.stream), action);
         out.extend_from_slice(argument);

@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use tsubame_base::sys::{Buffer, TemporaryMemory, allocation_bytes, monotonic_ms};
+use tsubame_types::stream::StreamId;
 
 use super::message::{Action, Message, StreamName};
+use super::position::Position;
 use super::record::Record;
 
 /// Changes are dropped while their outbox has this much memory. Writers wait from half of it on.
@@ -15,6 +17,9 @@ const BYTES_MAX: usize = 64 << 20;
 
 /// Writers do not wait for an outbox that has delivered nothing for this long.
 const STALL_MS: u64 = 1000;
+
+/// An outbox with a receipt is delivered this often even if it is empty, which checks that receipt.
+const PROBE_INTERVAL_MS: u64 = 1000;
 
 /// A batch ends with the record that makes it reach this much memory.
 pub const BATCH_BYTES: usize = 512 << 10;
@@ -56,6 +61,14 @@ pub struct Outbox {
     pub was_defined: bool,
     /// This node lacks the feed of its primary, or did so when it was promoted.
     pub is_missing: bool,
+    /// The position of the last [`Action::Receipt`].
+    pub receipt: Option<Position>,
+    /// The next batch may be empty.
+    is_probe_due: bool,
+    /// The monotonic time at which that is the case again.
+    next_probe_ms: u64,
+    /// Where a stream on this node was when the current term began.
+    term_start: Option<Position>,
     /// Why the last delivery has failed.
     pub error: Option<String>,
     pub stats: FeedStats,
@@ -93,18 +106,18 @@ pub struct Measurement {
     pub pending: u64,
 }
 
-/// The oldest records of an outbox. It is not empty.
+/// The oldest records of an outbox. An empty batch is a *probe*, which only asks for a receipt.
 #[derive(Debug)]
 pub struct Batch {
     records: Vec<Arc<[u8]>>,
     generation: u64,
 }
 
-/// A copy of some records of each outbox, and of the declarations.
+/// A copy of some records of each outbox, and of the rest of its logged state.
 #[derive(Debug, Default, Clone)]
 pub struct SavedRecords {
     records: Vec<(StreamName, Vec<Arc<[u8]>>)>,
-    declared: Vec<StreamName>,
+    state: Vec<(StreamName, Action<'static>)>,
 }
 
 impl Outboxes {
@@ -154,7 +167,7 @@ impl Outboxes {
         let mut state = self.state.lock();
         for outbox in &mut state.outboxes {
             outbox.remove_first(outbox.records.len());
-            outbox.is_declared = false;
+            (outbox.is_declared, outbox.receipt, outbox.term_start) = (false, None, None);
         }
         self.apply(&mut state, messages, 0);
     }
@@ -168,11 +181,12 @@ impl Outboxes {
                 .filter(|(_, records)| !records.is_empty())
         };
         let outboxes = &self.state.lock().outboxes;
-        let declared = outboxes.iter().filter(|it| it.is_declared).map(|it| it.stream.clone());
-        SavedRecords {
-            records: outboxes.iter().filter_map(save).collect(),
-            declared: declared.collect(),
-        }
+        let state = outboxes.iter().flat_map(|it| {
+            let declaration = it.is_declared.then_some(Action::Declare(true));
+            let actions = declaration.into_iter().chain(it.receipt.map(Action::Receipt));
+            actions.map(|action| (it.stream.clone(), action))
+        });
+        SavedRecords { records: outboxes.iter().filter_map(save).collect(), state: state.collect() }
     }
 
     /// Returns the streams that the delivery task must serve. If there are none, the task has ended.
@@ -185,10 +199,21 @@ impl Outboxes {
     }
 
     /// Lets postponed deliveries continue, and forgets the empty outboxes that `is_defined` rejects.
-    /// Returns `true` if the caller must start the delivery task.
-    pub fn tick(&self, is_replica: bool, is_defined: impl Fn(&StreamName) -> bool) -> bool {
+    /// Ends the terms of the streams that `is_local` rejects. Returns `true` if the caller must start
+    /// the delivery task.
+    pub fn tick(
+        &self,
+        is_replica: bool,
+        is_defined: impl Fn(&StreamName) -> bool,
+        is_local: impl Fn(&StreamName) -> bool,
+    ) -> bool {
         let mut state = self.state.lock();
         for outbox in &mut state.outboxes {
+            let is_local = is_local(&outbox.stream);
+            outbox.term_start.take_if(|_| !is_local);
+            outbox.is_probe_due = outbox.receipt.is_some()
+                && !(is_local || is_replica)
+                && monotonic_ms() >= outbox.next_probe_ms;
             let is_defined = is_defined(&outbox.stream);
             outbox.was_defined |= is_defined;
             if !is_defined {
@@ -269,6 +294,10 @@ impl Outbox {
             is_declared: false,
             was_defined: false,
             is_missing: false,
+            receipt: None,
+            is_probe_due: false,
+            next_probe_ms: 0,
+            term_start: None,
             error: None,
             stats: FeedStats::default(),
             memory: TemporaryMemory::default(),
@@ -319,8 +348,18 @@ impl Outbox {
         self.bytes > BYTES_MAX / 2 && !self.is_stalled()
     }
 
-    /// Returns the oldest records whose changes are in the log before `offset`, if there are any.
-    pub fn batch(&self, offset: u64) -> Option<Batch> {
+    /// Returns the start of the term of a stream on this node. If none has begun, it is at `last_id`.
+    pub fn term_start(&mut self, last_id: StreamId) -> Position {
+        *self.term_start.get_or_insert_with(|| Position { term: rand::random(), last_id })
+    }
+
+    /// Returns the oldest records whose changes are in the log before `offset`, if there are any or if
+    /// a probe is due.
+    pub fn next_batch(&mut self, offset: u64) -> Option<Batch> {
+        let is_probe_due = std::mem::take(&mut self.is_probe_due);
+        if is_probe_due {
+            self.next_probe_ms = monotonic_ms() + PROBE_INTERVAL_MS;
+        }
         let (mut records, mut bytes) = (Vec::new(), 0);
         for (record, end) in &self.records {
             if bytes >= BATCH_BYTES || *end > offset {
@@ -329,7 +368,8 @@ impl Outbox {
             bytes += memory_of(record);
             records.push(record.clone());
         }
-        (!records.is_empty()).then_some(Batch { records, generation: self.generation })
+        (is_probe_due || !records.is_empty())
+            .then_some(Batch { records, generation: self.generation })
     }
 
     /// Returns the action that removes a batch, unless it is no longer the start of the queue.
@@ -339,7 +379,7 @@ impl Outbox {
     }
 
     fn is_due(&self) -> bool {
-        !self.is_empty() && !self.has_sender && !self.is_postponed
+        (self.is_probe_due || !self.is_empty()) && !self.has_sender && !self.is_postponed
     }
 
     fn apply(&mut self, action: Action<'_>, offset: u64) {
@@ -363,6 +403,7 @@ impl Outbox {
                 self.generation += 1;
             }
             Action::Declare(is_defined) => self.is_declared = is_defined,
+            Action::Receipt(position) => self.receipt = Some(position),
         }
     }
 
@@ -382,6 +423,10 @@ impl Outbox {
 }
 
 impl Batch {
+    pub fn is_probe(&self) -> bool {
+        self.records.is_empty()
+    }
+
     pub fn records(&self) -> impl ExactSizeIterator<Item = Record<'_>> + Clone {
         self.records.iter().map(|record| Record(record))
     }
@@ -399,13 +444,13 @@ impl SavedRecords {
         records.any(|record| record.slot().is_none() && !record.is_gap())
     }
 
-    /// Returns the encoded messages that restore the declarations and the records.
+    /// Returns the encoded messages that restore the state and the records.
     pub fn messages(&self) -> impl Iterator<Item = Vec<u8>> {
-        let declarations = self.declared.iter().map(|stream| stream.message(Action::Declare(true)));
+        let state = self.state.iter().map(|(stream, action)| stream.message(*action));
         let additions = self.records.iter().flat_map(|(stream, records)| {
             records.iter().map(|record| stream.message(Action::Add(Record(record))))
         });
-        declarations.chain(additions).map(|message| {
+        state.chain(additions).map(|message| {
             let mut out = Vec::new();
             message.write(&mut out);
             out

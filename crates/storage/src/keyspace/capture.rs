@@ -53,11 +53,11 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Appends a gap to the stream of a feed that this node does not define.
-    pub fn capture_missing_feed(&mut self, stream: &StreamName) {
+    /// Appends a gap to the stream of a feed, which this node need not define.
+    pub fn capture_gap(&mut self, stream: &StreamName, reason: &str) {
         if stream.db < self.store.databases() {
             self.push_record((stream.db, &stream.key), None, "gap", |_, record| {
-                record.field("reason", b"undefined")
+                record.field("reason", reason.as_bytes())
             });
         }
     }
