@@ -420,6 +420,21 @@ pub(super) fn counted_memory(port: u16) -> u64 {
     bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict"))
 }
 
+/// Like [`counted_memory`], once the buffers of an idle server have stopped changing. The two figures
+/// disagree while background work allocates or frees one.
+pub(super) fn settled_memory(port: u16) -> u64 {
+    eventually(|| {
+        let readings = [(); 4].map(|()| {
+            std::thread::sleep(Duration::from_millis(20));
+            counted_memory(port)
+        });
+        match readings.iter().all(|it| it.abs_diff(readings[0]) < HEADROOM_BYTES / 10) {
+            true => Ok(readings[0]),
+            false => Err(format!("the memory of port {port} is changing: {readings:?}")),
+        }
+    })
+}
+
 fn cluster_is_stable(port: u16) -> Result<(), String> {
     let reply = |line| call_once(port, line).map(|reply| reply.to_string()).unwrap_or_default();
     let state = reply("CLUSTER INFO");

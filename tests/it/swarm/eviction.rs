@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
 use super::deployment::{
-    Deployment, HEADROOM_BYTES, Router, command, counted_memory, expect_ok, info,
+    Deployment, HEADROOM_BYTES, Router, command, expect_ok, info, settled_memory,
 };
 use super::plan::{Feature, Plan};
 use super::workload;
@@ -41,7 +41,7 @@ pub(super) fn check_overwrites(plan: &Plan, deployment: &Deployment<'_>, rng: &m
     // The fillers stall the snapshot. The server does not count them while a snapshot shares them,
     // so their size is added here.
     let (fillers, mut limit) =
-        (plan.keys(0, "filler", 30), counted_memory(port) + SYNC_HEADROOM_BYTES);
+        (plan.keys(0, "filler", 30), settled_memory(port) + SYNC_HEADROOM_BYTES);
     for key in &fillers {
         router.call(0, command!["SETRANGE", key, (2 << 20) - 1, "x"]);
         let usage = router.call(0, command!["MEMORY", "USAGE", key]).to_string();
@@ -79,7 +79,7 @@ pub(super) fn check_indexing(plan: &Plan, deployment: &Deployment<'_>) {
     workload::prefill_cache(plan, &deployment.addresses());
     write(&mut router, "a");
     let port = router.owner(0);
-    let (evicted, limit) = (evicted_keys(port), counted_memory(port) + HEADROOM_BYTES);
+    let (evicted, limit) = (evicted_keys(port), settled_memory(port) + HEADROOM_BYTES);
     expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
     router.call(0, command!["FT.DROPINDEX", "words"]);
     write(&mut router, "b");
@@ -98,7 +98,7 @@ pub(super) fn check_compression(plan: &Plan, deployment: &Deployment<'_>, rng: &
     let mut router = Router::new(&deployment.addresses());
     router.call(0, command!["DEL", plan.key(0, "mixed:0")]);
     let (port, mixture) = (router.owner(0), Mixture::random(rng, &plan.key(0, "mixed:"), 12 << 20));
-    let (evicted, limit) = (evicted_keys(port), (counted_memory(port) + (6 << 20)) / 4 * 5);
+    let (evicted, limit) = (evicted_keys(port), (settled_memory(port) + (6 << 20)) / 4 * 5);
     expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
     run_all(&mut Client::connect(port).expect("the server runs"), &mixture.writes);
     assert_eq!(evicted_keys(port), evicted, "compressible values have evicted keys");
