@@ -55,10 +55,9 @@ pub fn cron(executor: &mut Executor) {
     let outboxes = &server.engine.store.outboxes;
     let is_local = |it: &StreamName| {
         let slot = key_slot(&it.key);
-        !server.replication.is_replica()
-            && server.sharding().is_none_or(|cluster| cluster.map().is_owned_by_my_shard(slot))
+        server.sharding().is_none_or(|cluster| cluster.map().is_owned_by_my_shard(slot))
     };
-    if outboxes.tick(server.replication.is_replica(), is_defined, is_local) {
+    if outboxes.tick(|| server.replication.is_replica(), is_defined, is_local) {
         server.post(executor.worker_id, Message::DeliverChanges);
     }
     if feeds.is_empty() && outboxes.with_all(<[_]>::is_empty) || !executor.enter_batch() {

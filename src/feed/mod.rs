@@ -10,5 +10,5 @@ mod stream;
 
 pub use delivery::{cron, delivery_task};
 pub use reply::AppendReply;
-pub use sender::APPEND_COMMAND;
+pub use sender::{APPEND_COMMAND, POLL_ARGUMENT};
 pub use stream::append;

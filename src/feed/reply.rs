@@ -11,8 +11,7 @@ use tsubame_storage::feed::Position;
 pub struct AppendReply {
     pub term_start: Position,
     pub end: Position,
-    /// The replicas have all entries that the connection has added. Until then, the sender repeats
-    /// the command without records.
+    /// The replicas have reached the `end` of the last batch. Until then, the sender polls.
     pub is_replicated: bool,
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tsubame_base::protocol::OwnedArgs;
 use tsubame_base::shard::ShardSet;
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::{Action, Batch, Position, Record, StreamName};
+use tsubame_storage::feed::{Action, Batch, Outbox, Record, StreamName};
 
 use super::delivery::{Route, postpone, remove, route};
 use super::reply::AppendReply;
@@ -18,6 +18,10 @@ use crate::server::command::{CommandError, Stop};
 
 /// The internal command `XADD-RECORDS key maxlen maxbytes records`.
 pub const APPEND_COMMAND: &str = "xadd-records";
+
+/// In place of the records, this asks whether the replicas have caught up with the previous command
+/// of the connection.
+pub const POLL_ARGUMENT: &[u8] = b"poll";
 
 /// How often a sender checks whether changes have become durable, or a pause has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -95,10 +99,14 @@ fn next_step(
     }))
 }
 
-/// Logs the position up to which the stream has the records of this node. Reports a gap if it has lost
-/// some that were removed earlier.
+/// Logs the position that the stream has reached. Reports a gap if it has fallen behind the last one.
 fn renew_receipt(executor: &mut Executor, stream: &StreamName, batch: &Batch, reply: &AppendReply) {
-    let old = executor.store().outboxes.with(stream.db, &stream.key, |outbox| outbox.receipt);
+    let (old, has_records) =
+        executor.store().outboxes.with(stream.db, &stream.key, |it| (it.receipt, !it.is_empty()));
+    // The probe may not have waited for the replicas. The next batch takes its place.
+    if batch.is_probe() && has_records {
+        return;
+    }
     if old.is_some_and(|old| old.was_lost_before(reply.term_start)) {
         tracing::warn!(
             "The change feed {stream} has a gap: the node of its stream has lost entries in a \
@@ -106,13 +114,8 @@ fn renew_receipt(executor: &mut Executor, stream: &StreamName, batch: &Batch, re
         );
         executor.keyspace(0).capture_gap(stream, "lost");
     }
-    let new = match old.filter(|_| batch.is_probe()) {
-        // Later entries belong to other nodes. A client may also have deleted the stream.
-        Some(old) => Position { last_id: old.last_id.min(reply.end.last_id), ..reply.end },
-        None => reply.end,
-    };
-    if old != Some(new) {
-        executor.effects.log.push_feed_message(stream.message(Action::Receipt(new)));
+    if old != Some(reply.end) {
+        executor.effects.log.push_feed_message(stream.message(Action::Receipt(reply.end)));
     }
 }
 
@@ -125,15 +128,17 @@ async fn send(
     let limits = server.config.feed_stream_limits(stream.db, &stream.key);
     let limits = limits.unwrap_or(StreamLimits::NONE);
     let [len, bytes] = [limits.len, limits.bytes].map(|limit| limit.to_string());
-    let [command, poll] = [Record::write_list(batch.records()), Vec::new()].map(|records| {
-        let name = APPEND_COMMAND.as_bytes();
-        OwnedArgs::from_slices([name, &stream.key, len.as_bytes(), bytes.as_bytes(), &records])
-    });
-    // Waiting for a slow replica of that node must not end in dropped changes.
-    let name = stream.clone();
+    let [command, poll] =
+        [Record::write_list(batch.records()), POLL_ARGUMENT.to_vec()].map(|records| {
+            let name = APPEND_COMMAND.as_bytes();
+            OwnedArgs::from_slices([name, &stream.key, len.as_bytes(), bytes.as_bytes(), &records])
+        });
+    // Waiting for a slow replica of that node must not end in dropped changes. A probe delays none.
+    let (name, is_probe) = (stream.clone(), batch.is_probe());
+    let must_stop = move |it: &mut Outbox| it.is_filling_up() || is_probe && !it.is_empty();
     let is_done = move |server: &Server, reply: &[u8]| {
         AppendReply::parse(reply).is_none_or(|reply| reply.is_replicated)
-            || server.engine.store.outboxes.with(name.db, &name.key, |it| it.is_filling_up())
+            || server.engine.store.outboxes.with(name.db, &name.key, must_stop)
     };
     let reply = ask_and_poll(server, address, stream.db, &command, (&poll, Box::new(is_done)));
     AppendReply::parse(&reply.await?).ok_or(CommandError::err("its node has sent an invalid reply"))

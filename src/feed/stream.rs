@@ -11,7 +11,6 @@ use tsubame_types::stream::{
 
 use crate::server::Server;
 use crate::server::command::{CommandError, CommandResult};
-use crate::server::tiering::FILL_PERCENT;
 
 /// The stream is measured each time that it has grown by 1/N of `maxbytes`, or that 1/N of its entries
 /// have changed.
@@ -26,8 +25,9 @@ const SAMPLE_DIVISOR: usize = 32;
 /// measurement.
 const FREE_MEMORY_DIVISOR: u64 = 16;
 
-/// With tiered storage, they fill the device up to this percentage, at which no keys are evicted.
-const DEVICE_PERCENT: u64 = FILL_PERCENT - 2;
+/// With tiered storage, they stay this percentage of the device below the level at which keys are
+/// evicted.
+const FREE_DEVICE_PERCENT: u64 = 2;
 
 /// Adds an entry for each record, and logs them as `XADD`. Nothing has changed after an error.
 ///
@@ -87,7 +87,7 @@ pub fn append<'r>(
     }
     ks.changed_without_capture(key, NotifyClass::STREAM, "xadd", records.len());
     if is_too_long {
-        trim(ks, key, len_max);
+        trim(server, ks, key, len_max);
     }
     if server.config.change_feed.has_stream(db, key.bytes) {
         bless(ks, key);
@@ -122,7 +122,7 @@ pub(super) fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may
             // With tiered storage, a trim removes only whole nodes.
             let slack = if ks.store.is_tiered() { fit.len_max / MEASUREMENT_DIVISOR } else { 0 };
             if may_write && stream.entries.metadata().len > fit.len_max + slack {
-                trim(ks, key, fit.len_max);
+                trim(server, ks, key, fit.len_max);
             }
         }
     }
@@ -190,7 +190,15 @@ impl Fit {
             true => needed_len(stream, reserved_len).min(allowed_len),
             false => reserved_len,
         };
-        let trimmed_size = bytes * u128::from(stream.entries.metadata().len.min(len_max)) / len;
+        // A trimmed entry releases at most one ID of each group.
+        let excess_ids = pending_count(stream).saturating_sub(limits.pending);
+        let excess = excess_ids.div_ceil(stream.groups.len().max(1) as u64);
+        let current_len = stream.entries.metadata().len;
+        let len_max = match excess {
+            0 => len_max,
+            _ => len_max.min(current_len.saturating_sub(excess)).max(1),
+        };
+        let trimmed_size = bytes * u128::from(current_len.min(len_max)) / len;
         let borrowed_bytes = match server.engine.store.is_tiered() {
             true => 0,
             false => (trimmed_size as u64).min(bytes_max).saturating_sub(limits.bytes),
@@ -251,9 +259,8 @@ fn pending_count(stream: &Stream) -> u64 {
 
 /// Returns how much more the streams can borrow. It is negative if they must return memory.
 fn free_bytes(server: &Server) -> i64 {
-    if server.engine.store.is_tiered() {
-        let usable = server.config.tiered_storage_size.get() / 100 * DEVICE_PERCENT;
-        return usable as i64 - server.engine.store.device_bytes() as i64;
+    if let Some(tiering) = &server.tiering {
+        return tiering.bytes_below_fill_level(FREE_DEVICE_PERCENT);
     }
     let borrowed: u64 =
         server.engine.store.outboxes.with_all(|all| all.iter().map(Outbox::borrowed_bytes).sum());
@@ -263,9 +270,9 @@ fn free_bytes(server: &Server) -> i64 {
 }
 
 /// Removes the oldest entries of a stream that is in memory, and counts those that a group still needs.
-fn trim(ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) {
-    // Removing whole nodes needs no read from tiered storage.
-    let is_approximate = ks.store.is_tiered();
+fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) {
+    // Removing whole nodes needs no read from tiered storage. An offloaded `ks` has no tier.
+    let is_approximate = server.engine.store.is_tiered();
     let Ok(Some(stream)) = ks.write_no_touch::<Stream>(key) else { return };
     let position = read_position(stream);
     let options = TrimOptions { strategy: TrimStrategy::MaxLen(len_max), is_approximate, limit: 0 };

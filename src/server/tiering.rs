@@ -23,7 +23,7 @@ const EVICTION_STEP_BLOCKS: u64 = 2;
 
 /// Eviction keeps the device this full. Defragmentation then writes at most about 1.5 bytes for
 /// each new byte.
-pub const FILL_PERCENT: u64 = 72;
+const FILL_PERCENT: u64 = 72;
 
 /// Displaced keys are forgotten after this time, so that a lasting change of the workload shifts
 /// the memory gradually.
@@ -262,20 +262,27 @@ impl Tiering {
         self.excess_bytes.load(Ordering::Relaxed) > 0
     }
 
+    /// Returns how much the device can take until it is `margin_percent` below its fill level. The result
+    /// is negative above that. It takes time in proportion to the size of the device.
+    pub fn bytes_below_fill_level(&self, margin_percent: u64) -> i64 {
+        let usage = self.tier.log.usage();
+        let capacity = u64::from(usage.blocks) * self.tier.log.block_bytes() as u64;
+        (capacity / 100 * (FILL_PERCENT - margin_percent)) as i64 - usage.live_bytes as i64
+    }
+
     /// Compares the space in use with the fill level. It takes time in proportion to the size of
     /// the device.
     pub fn measure_fill_level(&self) {
-        let Tier { log, stats, archive, .. } = self.tier;
+        let Tier { stats, archive, .. } = self.tier;
         // A full device moves time series to the archive, which loses nothing.
         if archive.is_enabled() {
             return;
         }
         // A snapshot keeps the records of evicted keys, and further eviction would not free them.
         let unpinned_bytes = stats.snapshot_unpinned_bytes.get();
-        let usage = log.usage();
         let pinned_bytes = stats.snapshot_pinned_bytes.get().saturating_sub(unpinned_bytes);
-        let limit = u64::from(usage.blocks) * log.block_bytes() as u64 / 100 * FILL_PERCENT;
-        let excess_bytes = usage.live_bytes.saturating_sub(limit + pinned_bytes);
+        let excess_bytes = (-self.bytes_below_fill_level(0)).max(0) as u64;
+        let excess_bytes = excess_bytes.saturating_sub(pinned_bytes);
         self.excess_bytes.store(excess_bytes, Ordering::Relaxed);
     }
 

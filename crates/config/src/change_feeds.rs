@@ -23,8 +23,11 @@ const DEFAULT_LEN_MAX: u64 = 1_000_000;
 const DEFAULT_BYTES_DIVISOR: u64 = 8;
 const DEFAULT_BYTES_MAX: u64 = 1 << 30;
 
-/// With any `maxbytes`, they reserve at most 1/N of `maxmemory`. They could otherwise evict all keys.
+/// With any `maxbytes`, they reserve at most 1/N of that limit. They could otherwise evict all keys.
 const BYTES_DIVISOR_MIN: u64 = 2;
+
+/// About the memory of an ID in a pending entries list.
+const PENDING_ID_BYTES: u64 = 100;
 
 /// A lower `maxbytes` is probably a number without its unit.
 const BYTES_MIN: u64 = 64 << 10;
@@ -73,6 +76,8 @@ pub struct StreamLimits {
     /// The size up to which entries that a consumer group still needs can use free memory, or free
     /// space in tiered storage.
     pub bytes_max: u64,
+    /// The number of IDs in all pending entries lists. These never move to tiered storage.
+    pub pending: u64,
 }
 
 impl StreamLimits {
@@ -81,7 +86,7 @@ impl StreamLimits {
 
     /// Returns limits that do not depend on the free memory.
     pub const fn fixed(len: u64, bytes: u64) -> Self {
-        Self { len, bytes, bytes_max: bytes }
+        Self { len, bytes, bytes_max: bytes, pending: u64::MAX }
     }
 }
 
@@ -297,27 +302,33 @@ impl Config {
             |limit: u64| (limit / DEFAULT_BYTES_DIVISOR / feeds.len() as u64).max(BYTES_MIN);
         let is_tiered = !self.tiered_storage_path.is_empty();
         let (maxmemory, quota) = (self.maxmemory.get(), self.database_limits.get(db).quota);
-        let (bytes, bytes_max) = match bytes_max {
-            Some(own) if is_tiered || maxmemory == 0 => (own, own),
-            Some(own) => {
-                let room = (maxmemory / BYTES_DIVISOR_MIN).max(BYTES_MIN);
+        let limit = match is_tiered {
+            true => Some(self.tiered_storage_size.get()),
+            false => [maxmemory, quota].into_iter().filter(|it| *it > 0).min(),
+        };
+        let bytes = match (limit, bytes_max) {
+            (None, own) => own.unwrap_or(DEFAULT_BYTES_MAX),
+            (Some(limit), None) if is_tiered => share(limit).min(DEFAULT_BYTES_MAX),
+            (Some(limit), None) => share(limit),
+            (Some(limit), Some(own)) => {
+                let room = (limit / BYTES_DIVISOR_MIN).max(BYTES_MIN);
                 let all =
                     feeds.iter().filter_map(|it| it.bytes_max).map(|it| u128::from(it.min(room)));
                 let part = u128::from(room) * u128::from(own.min(room)) / all.sum::<u128>();
-                (own.min(part as u64).max(BYTES_MIN), own)
+                own.min(part as u64).max(BYTES_MIN)
             }
-            // The old entries leave memory.
-            None if is_tiered => {
-                (share(self.tiered_storage_size.get()).min(DEFAULT_BYTES_MAX), u64::MAX)
-            }
-            None if quota > 0 => {
-                let bytes = share(if maxmemory == 0 { quota } else { quota.min(maxmemory) });
-                (bytes, bytes)
-            }
-            None if maxmemory > 0 => (share(maxmemory), u64::MAX),
-            None => (DEFAULT_BYTES_MAX, DEFAULT_BYTES_MAX),
         };
-        Some(StreamLimits { len: len_max, bytes, bytes_max })
+        // A quota would count what the stream borrows.
+        let can_borrow = is_tiered || maxmemory > 0 && quota == 0;
+        Some(StreamLimits {
+            len: len_max,
+            bytes,
+            bytes_max: if can_borrow { bytes_max.unwrap_or(u64::MAX) } else { bytes },
+            pending: match is_tiered && maxmemory > 0 {
+                true => share(maxmemory) / PENDING_ID_BYTES,
+                false => u64::MAX,
+            },
+        })
     }
 }
 

@@ -10,7 +10,7 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::feed::{APPEND_COMMAND, AppendReply, append};
+use crate::feed::{APPEND_COMMAND, AppendReply, POLL_ARGUMENT, append};
 
 /// For a feed that this node defines, it is not refused above `maxmemory`: the records exist already,
 /// and the stream is trimmed.
@@ -48,23 +48,32 @@ fn xadd_records(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         None => limits,
     };
-    let records = Record::parse_list(args.at(4)).ok_or(CommandError::err("invalid records"))?;
-    let (key, mut offset) = (cx.ks.key(args.at(1)), cx.client.write_offset);
-    if !records.is_empty() {
+    let (key, is_poll) = (cx.ks.key(args.at(1)), args.at(4) == POLL_ARGUMENT);
+    let records = if is_poll { Some(Vec::new()) } else { Record::parse_list(args.at(4)) };
+    let records = records.ok_or(CommandError::err("invalid records"))?;
+    let offset = if !records.is_empty() {
         let loader = &mut cx.node_loader();
         append(cx.server, &mut cx.ks, &key, records.iter().copied(), limits, loader)?;
-        offset = u64::MAX;
-    }
+        // The commit sets the offset for the polls.
+        u64::MAX
+    } else {
+        if !is_poll {
+            let end = cx.server.engine.oplog.end();
+            cx.client.write_offset = cx.server.replication.last_write_offset(end);
+        }
+        cx.client.write_offset
+    };
     let last_id = match cx.ks.peek(&key).as_ref().and_then(|found| found.obj()) {
         Some(Obj::Stream(stream)) => stream.entries.metadata().last_id,
         _ => StreamId::ZERO,
     };
-    let term_start = cx.ks.store.outboxes.with(cx.ks.db, key.bytes, |it| it.term_start(last_id));
+    let term_start =
+        cx.ks.store.outboxes.with(cx.ks.db, key.bytes, |it| it.report_term_start(last_id));
     // With strong consistency, the reply itself waits for the commit.
     let timeout_ms = cx.server.config.node_timeout_ms();
     let must_wait = cx.server.strong().is_none()
         && cx.server.replication.has_live_replica_behind(offset, timeout_ms);
-    cx.ks.effects.needs_acks |= must_wait && !records.is_empty();
+    cx.ks.effects.needs_acks |= must_wait && !is_poll;
     let end = Position { last_id, ..term_start };
     cx.reply.bulk(&AppendReply { term_start, end, is_replicated: !must_wait }.to_bytes());
     Ok(())

@@ -21,11 +21,12 @@ use crate::commands::{
 const STREAMS: Arg =
     Arg::block("streams", &[Arg::key("key").multiple(), Arg::string("id").multiple()])
         .token("STREAMS");
-/// Limits the total number of entries from all streams.
+
 /// The default `MAXSIZE` for the stream of a change feed. Many libraries send no `COUNT`, and one reply
 /// with a whole backlog would double its memory.
 const FEED_REPLY_BYTES_MAX: usize = 16 << 20;
 
+/// Limits the total number of entries from all streams.
 const MAX_COUNT: Arg = Arg::integer("max-count").token("MAXCOUNT").optional().since("8.10.0");
 /// Stops adding entries once the reply has this many bytes.
 const MAX_SIZE: Arg = Arg::integer("max-size").token("MAXSIZE").optional().since("8.10.0");

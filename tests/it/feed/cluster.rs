@@ -161,9 +161,12 @@ fn failover_that_loses_nothing_leaves_no_gap() {
     run(writer, "INCR {b}n");
     wait_for_delivery(writer);
     replica.while_stopped(|| {
-        assert_eq!(call_node(&second, "CLIENT KILL TYPE replica"), ":1");
-        // This entry is lost with its change. The probe must not take it for one of its own node.
-        run(&mut second.client(), "SET {feed}k lost-too; CONFIG RESETSTAT");
+        // The buffers of the connection cannot hold this, so the entry is lost with its change.
+        let script = "redis.call('SET', KEYS[1], string.rep('x', 2^25))";
+        second.client().call(&["EVAL", script, "1", "{feed}k"]);
+        wait_for_delivery(&mut second.client());
+        // No probe must take that entry for a replicated one.
+        ok(&second, "CONFIG RESETSTAT");
         wait_until("a probe has arrived", || {
             node_text(&second, "INFO commandstats").contains("xadd-records")
         });
@@ -173,6 +176,47 @@ fn failover_that_loses_nothing_leaves_no_gap() {
     run(writer, "INCR {b}n");
     wait_for_delivery(writer);
     assert_eq!(values_and_gaps(&replica), ["1", "2"]);
+}
+
+/// The entries were appended on the node of their keys, which therefore has had no receipt.
+#[test]
+fn loss_of_entries_whose_keys_have_moved_leaves_a_gap() {
+    let [mut source, target, _third] = start_nodes();
+    for node in [&source, &target] {
+        assert_eq!(define(&mut node.client(), "{f}feed"), "+OK");
+    }
+    run(&mut source.client(), "SET {b}k v");
+    migrate(&source, &target);
+    await_state(&source, "success");
+    ok(&source, "CONFIG RESETSTAT");
+    wait_until("a second probe has begun", || {
+        let stats = node_text(&source, "INFO commandstats");
+        stats.contains("xadd-records") && !stats.contains("xadd-records:calls=1,")
+    });
+    // It loses the definition too, and must still keep one term.
+    source.kill();
+    source.start_again(OPTIONS);
+    wait_until("the gap arrives", || call_node(&source, "XRANGE {f}feed - +").contains("lost"));
+    let term = || call_node(&source, "XADD-RECORDS {f}feed 1 1 poll");
+    let first = term();
+    // Several cron ticks pass.
+    source.client().call(&["BLPOP", "{f}none", "0.3"]);
+    assert_eq!(term(), first);
+}
+
+/// Regression test: an offloaded delivery trimmed inside a node that it had not read.
+#[test]
+fn delivery_from_another_node_trims_a_cold_stream() {
+    let options = [OPTIONS, DEMOTE_ALL, &["--change-feed", "feed maxlen=25"]].concat();
+    let nodes = [(); 3].map(|()| Server::start(&options));
+    form_cluster(&nodes.each_ref());
+    let (writer, reader) = (&mut nodes[0].client(), &mut nodes[1].client());
+    run(reader, "CONFIG SET stream-node-max-entries 10; DEBUG FAULT-INJECTION 100");
+    for _ in 0..60 {
+        run(writer, "SETRANGE {b}k 300 x");
+        wait_for_delivery(writer);
+    }
+    assert!((25..35).contains(&entries(reader).len()));
 }
 
 #[test]

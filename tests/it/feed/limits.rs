@@ -61,14 +61,38 @@ fn feed_of_evicted_keys_neither_empties_its_cache_nor_is_evicted() {
 
 #[test]
 fn stream_with_a_large_maxbytes_leaves_half_of_the_cache() {
-    let cache = ["--maxmemory", "16mb", "--maxmemory-policy", "allkeys-random", "--threads", "2"];
-    let feed = ["--change-feed", "feed events=evicted maxbytes=1gb"];
-    let server = start(&[&cache, UNCOMPRESSED, &feed].concat());
+    let feed = ["--change-feed", "feed events=evicted maxbytes=1gb", "--threads", "2"];
+    let policy = ["--maxmemory-policy", "allkeys-random"];
+    for limit in [["--maxmemory", "16mb"], ["--database-limits", "0 evict all maxmemory 16mb"]] {
+        let server = start(&[&limit, &policy, UNCOMPRESSED, &feed].concat());
+        let client = &mut server.client();
+        run(client, "XGROUP CREATE feed g $ MKSTREAM");
+        (0..4000).for_each(|n| run(client, &format!("SETRANGE k{n} 10000 x")));
+        let keys: u64 = call(client, "DBSIZE")[1..].parse().expect("a number");
+        assert!(keys > 200 && (600..900).contains(&entries(client).len()), "{keys} keys");
+    }
+}
+
+#[test]
+fn stream_with_a_large_maxbytes_leaves_half_of_the_device() {
+    let server = start(&[DEMOTE_ALL, &["--change-feed", "feed maxbytes=1gb"]].concat());
     let client = &mut server.client();
-    run(client, "XGROUP CREATE feed g $ MKSTREAM");
-    (0..4000).for_each(|n| run(client, &format!("SETRANGE k{n} 10000 x")));
-    let keys: u64 = call(client, "DBSIZE")[1..].parse().expect("a number");
-    assert!(keys > 200 && (600..900).contains(&entries(client).len()), "{keys} keys");
+    let value = Vec::from_iter(std::iter::repeat_with(rand::random::<u8>).take(40_000));
+    (0..1100).for_each(|_| _ = client.call(&[&b"SET"[..], b"k", &value]));
+    wait_for_length(client, 600..=860);
+}
+
+#[test]
+fn pending_entries_of_a_tiered_stream_fit_in_memory() {
+    let server = start(&[DEMOTE_ALL, &["--maxmemory", "16mb", "--change-feed", "feed"]].concat());
+    let client = &mut server.client();
+    (0..10).for_each(|n| run(client, &format!("XGROUP CREATE feed g{n} $ MKSTREAM")));
+    client.call(&["EVAL", "for _ = 1, 3000 do redis.call('INCR', 'n') end", "0"]);
+    wait_for_delivery(client);
+    (0..10).for_each(|n| run(client, &format!("XREADGROUP GROUP g{n} c STREAMS feed >")));
+    // An eighth of the memory holds 21,000 IDs.
+    wait_for_length(client, 2000..=2200);
+    assert!(number(client, "trimmed_pending") >= 800);
 }
 
 /// Returns a server whose stream has 400 unread entries, which take 60% of its memory.

@@ -4,13 +4,13 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::deployment::{Command, Deployment, Router, command};
-use super::plan::Plan;
+use super::plan::{Feature, Plan};
 use super::workload::{ACCOUNTS, BRIEF_KEYS, SETS};
 use crate::support::Reply;
 use crate::support::feed::{Mirror, parse_entries, wait_for_delivery};
 
-/// The first stream is never trimmed, and the second one all the time. The third one can borrow
-/// memory. The names are those that the check of blessed keys expects.
+/// The first stream is trimmed only if it takes half of a limit, and the second one all the time. The
+/// third one can borrow memory. The names are those that the check of blessed keys expects.
 pub(super) const DEFINITIONS: &str = "\
     feed:blessed:all match=*:account:* match=*:brief:* match=*:set:* maxbytes=1gb; \
     feed:blessed:recent match=*:cache:* match=*:hash:* match=*:json maxlen=50 maxbytes=64kb; \
@@ -29,6 +29,11 @@ const CONSUME_SCRIPT: &str = "redis.pcall('XGROUP', 'CREATE', KEYS[1], 'group', 
 /// Returns the number of pending IDs that are older than all entries.
 const COUNT_STALE_SCRIPT: &str = "local first = redis.call('XRANGE', KEYS[1], '-', '+', 'COUNT', 1)[1] \
     return first and #redis.pcall('XPENDING', KEYS[1], 'group', '-', '(' .. first[1], 1000) or 0";
+
+/// Returns 1 if the stream has all entries that were ever added.
+const HAS_ALL_SCRIPT: &str = "local info, fields = redis.pcall('XINFO', 'STREAM', KEYS[1]), {} \
+    for n = 1, #info, 2 do fields[info[n]] = info[n + 1] end \
+    return fields['length'] == fields['entries-added'] and 1 or 0";
 
 /// Returns a command that reads a few entries, and leaves some of them pending. It comes with a
 /// number for the [`Router`], because the streams are in no key group.
@@ -54,11 +59,20 @@ pub(super) fn check(plan: &Plan, deployment: &Deployment<'_>, router: &mut Route
     let mut mirror = Mirror::default();
     // The stream is in no key group.
     let entries = router.call(plan.groups, command!["XRANGE", "feed:blessed:all", "-", "+"]);
-    parse_entries(entries).iter().for_each(|entry| mirror.apply(entry));
+    let entries = parse_entries(entries);
+    entries.iter().for_each(|entry| mirror.apply(entry));
+    let has_all = router.call(plan.groups, command!["EVAL", HAS_ALL_SCRIPT, 1, "feed:blessed:all"]);
+    let is_limited = plan.has(Feature::Eviction) || plan.is_tiered();
+    assert!(has_all == Reply::Int(1) || is_limited, "the stream has been trimmed");
+    // Each entry has the whole value, so the newest ones give their keys.
+    let is_known = |key: &String| {
+        has_all == Reply::Int(1) || entries.iter().any(|entry| entry.text("key") == *key)
+    };
     assert!(plan.is_cluster() || mirror.duplicates == 0, "a change was appended twice");
     for group in 0..plan.groups {
         let names = [("account", ACCOUNTS), ("brief", BRIEF_KEYS), ("set", SETS)];
-        for key in names.into_iter().flat_map(|(name, count)| plan.keys(group, name, count)) {
+        let keys = names.into_iter().flat_map(|(name, count)| plan.keys(group, name, count));
+        for key in keys.filter(is_known) {
             let call = |args: &[&[u8]]| {
                 router.call(group, args.iter().map(|it| it.escape_ascii().to_string()).collect())
             };

@@ -42,7 +42,7 @@ pub enum Action<'a> {
     Discard(&'a [[u8; 2]]),
     /// Says whether the primary defines the feed.
     Declare(bool),
-    /// A stream on another node has all removed records up to this position.
+    /// A stream on another node has reached this position, and has all removed records by then.
     Receipt(Position),
 }
 

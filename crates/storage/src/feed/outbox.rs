@@ -18,8 +18,11 @@ const BYTES_MAX: usize = 64 << 20;
 /// Writers do not wait for an outbox that has delivered nothing for this long.
 const STALL_MS: u64 = 1000;
 
-/// An outbox with a receipt is delivered this often even if it is empty, which checks that receipt.
+/// The outbox for a stream on another node is delivered this often even if it is empty.
 const PROBE_INTERVAL_MS: u64 = 1000;
+
+/// A node that does not define a feed keeps the term of its stream for this long after a request.
+const TERM_RETENTION_MS: u64 = 5 * PROBE_INTERVAL_MS;
 
 /// A batch ends with the record that makes it reach this much memory.
 pub const BATCH_BYTES: usize = 512 << 10;
@@ -69,6 +72,8 @@ pub struct Outbox {
     next_probe_ms: u64,
     /// Where a stream on this node was when the current term began.
     term_start: Option<Position>,
+    /// The monotonic time until which other nodes rely on that term.
+    keeps_term_until_ms: u64,
     /// Why the last delivery has failed.
     pub error: Option<String>,
     pub stats: FeedStats,
@@ -199,22 +204,24 @@ impl Outboxes {
     }
 
     /// Lets postponed deliveries continue, and forgets the empty outboxes that `is_defined` rejects.
-    /// Ends the terms of the streams that `is_local` rejects. Returns `true` if the caller must start
-    /// the delivery task.
+    /// `is_local` accepts the streams of this node's shard. Returns `true` if the caller must start the
+    /// delivery task.
     pub fn tick(
         &self,
-        is_replica: bool,
+        is_replica: impl Fn() -> bool,
         is_defined: impl Fn(&StreamName) -> bool,
         is_local: impl Fn(&StreamName) -> bool,
     ) -> bool {
         let mut state = self.state.lock();
+        // The role is read under the lock, so that no term ends that a promotion has just begun.
+        let (is_replica, now_ms) = (is_replica(), monotonic_ms());
         for outbox in &mut state.outboxes {
             let is_local = is_local(&outbox.stream);
-            outbox.term_start.take_if(|_| !is_local);
-            outbox.is_probe_due = outbox.receipt.is_some()
-                && !(is_local || is_replica)
-                && monotonic_ms() >= outbox.next_probe_ms;
+            outbox.term_start.take_if(|_| is_replica || !is_local);
+            outbox.receipt.take_if(|_| is_local);
             let is_defined = is_defined(&outbox.stream);
+            outbox.is_probe_due =
+                is_defined && !is_local && !is_replica && now_ms >= outbox.next_probe_ms;
             outbox.was_defined |= is_defined;
             if !is_defined {
                 outbox.set_borrowed_bytes(0);
@@ -230,7 +237,8 @@ impl Outboxes {
             outbox.is_missing = is_missing;
         }
         state.outboxes.retain(|it| {
-            !it.is_empty() || it.has_sender || it.is_declared || is_defined(&it.stream)
+            let is_in_use = !it.is_empty() || it.has_sender || now_ms < it.keeps_term_until_ms;
+            is_in_use || it.is_declared || is_defined(&it.stream)
         });
         state.outboxes.iter_mut().for_each(|outbox| outbox.is_postponed = false);
         self.publish(&mut state);
@@ -298,6 +306,7 @@ impl Outbox {
             is_probe_due: false,
             next_probe_ms: 0,
             term_start: None,
+            keeps_term_until_ms: 0,
             error: None,
             stats: FeedStats::default(),
             memory: TemporaryMemory::default(),
@@ -351,6 +360,12 @@ impl Outbox {
     /// Returns the start of the term of a stream on this node. If none has begun, it is at `last_id`.
     pub fn term_start(&mut self, last_id: StreamId) -> Position {
         *self.term_start.get_or_insert_with(|| Position { term: rand::random(), last_id })
+    }
+
+    /// Like [`Outbox::term_start`], for a request of another node.
+    pub fn report_term_start(&mut self, last_id: StreamId) -> Position {
+        self.keeps_term_until_ms = monotonic_ms() + TERM_RETENTION_MS;
+        self.term_start(last_id)
     }
 
     /// Returns the oldest records whose changes are in the log before `offset`, if there are any or if
