@@ -118,9 +118,13 @@ pub(super) fn route(executor: &Executor, stream: &[u8]) -> Route {
     if map.is_owned_by_my_shard(slot) {
         return if executor.store().is_slot_hidden(slot) { Route::Later } else { Route::Local };
     }
-    let address =
-        map.owner(slot).and_then(|id| map.address_of(id, server.config.tls_replication.get()));
-    address.map_or(Route::NoOwner, |(host, port)| Route::Remote(host, port))
+    owner_address(server, slot).map_or(Route::NoOwner, |(host, port)| Route::Remote(host, port))
+}
+
+/// Returns the client address of the primary that has a slot.
+pub(super) fn owner_address(server: &Server, slot: u16) -> Option<(String, u16)> {
+    let map = server.sharding()?.map();
+    map.address_of(map.owner(slot)?, server.config.tls_replication.get())
 }
 
 /// Logs that a batch has been delivered. The removal takes effect at the commit.

@@ -7,8 +7,9 @@ use tsubame_base::protocol::OwnedArgs;
 use tsubame_base::shard::ShardSet;
 use tsubame_config::StreamLimits;
 use tsubame_storage::feed::{Action, Batch, Outbox, Record, StreamName};
+use tsubame_storage::keyspace::key_slot;
 
-use super::delivery::{Route, postpone, remove, route};
+use super::delivery::{Route, owner_address, postpone, remove, route};
 use super::reply::AppendReply;
 use crate::dispatch::{Executor, on_worker};
 use crate::migration::{Migration, ask_and_poll};
@@ -25,6 +26,9 @@ pub const POLL_ARGUMENT: &[u8] = b"poll";
 
 /// How often a sender checks whether changes have become durable, or a pause has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// How often it checks whether a node that has not replied has been replaced.
+const OWNER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 enum Step {
     Send(Batch, (String, u16)),
@@ -47,11 +51,17 @@ async fn run(server: Arc<Server>, stream: StreamName) {
         let name = stream.clone();
         let step = on_worker(&server, move |executor| next_step(executor, &name, &mut delivered));
         delivered = match step.await {
-            Some(Step::Send(batch, address)) => match send(&server, &stream, &batch, address).await
-            {
-                Ok(reply) => Some((batch, reply)),
-                Err(error) => return postpone(&server, &stream, Some(error.to_string())),
-            },
+            Some(Step::Send(batch, address)) => {
+                let result = tokio::select! {
+                    biased;
+                    result = send(&server, &stream, &batch, address.clone()) => Some(result),
+                    () = owner_change(&server, &stream, &address) => None,
+                };
+                match result.transpose() {
+                    Ok(reply) => reply.map(|reply| (batch, reply)),
+                    Err(error) => return postpone(&server, &stream, Some(error.to_string())),
+                }
+            }
             Some(Step::Wait(delivered)) => {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 delivered
@@ -116,6 +126,16 @@ fn renew_receipt(executor: &mut Executor, stream: &StreamName, batch: &Batch, re
     }
     if old != Some(reply.end) {
         executor.effects.log.push_feed_message(stream.message(Action::Receipt(reply.end)));
+    }
+}
+
+/// Returns once the stream is no longer at `address`.
+async fn owner_change(server: &Server, stream: &StreamName, address: &(String, u16)) {
+    loop {
+        tokio::time::sleep(OWNER_CHECK_INTERVAL).await;
+        if owner_address(server, key_slot(&stream.key)).as_ref() != Some(address) {
+            return;
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::{Measurement, Outbox, Record};
+use tsubame_storage::feed::{FeedStats, Measurement, Outbox, Record};
 use tsubame_storage::keyspace::{FromConfig, Key, Keyspace, NotifyClass, Obj, ObjType};
 use tsubame_types::node_tiering::{NodeLoader, TieredNodes};
 use tsubame_types::stream::{
@@ -121,8 +121,14 @@ pub(super) fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may
             outboxes.with(db, key.bytes, |outbox| fit.record(outbox));
             // With tiered storage, a trim removes only whole nodes.
             let slack = if ks.store.is_tiered() { fit.len_max / MEASUREMENT_DIVISOR } else { 0 };
+            // Each group can keep an equal part of the pending IDs.
+            let pending_max = (pending_count(stream) > limits.pending)
+                .then(|| limits.pending as usize / stream.groups.len());
             if may_write && stream.entries.metadata().len > fit.len_max + slack {
                 trim(server, ks, key, fit.len_max);
+            }
+            if may_write && let Some(pending_max) = pending_max {
+                release_pending(ks, key, pending_max);
             }
         }
     }
@@ -190,15 +196,7 @@ impl Fit {
             true => needed_len(stream, reserved_len).min(allowed_len),
             false => reserved_len,
         };
-        // A trimmed entry releases at most one ID of each group.
-        let excess_ids = pending_count(stream).saturating_sub(limits.pending);
-        let excess = excess_ids.div_ceil(stream.groups.len().max(1) as u64);
-        let current_len = stream.entries.metadata().len;
-        let len_max = match excess {
-            0 => len_max,
-            _ => len_max.min(current_len.saturating_sub(excess)).max(1),
-        };
-        let trimmed_size = bytes * u128::from(current_len.min(len_max)) / len;
+        let trimmed_size = bytes * u128::from(stream.entries.metadata().len.min(len_max)) / len;
         let borrowed_bytes = match server.engine.store.is_tiered() {
             true => 0,
             false => (trimmed_size as u64).min(bytes_max).saturating_sub(limits.bytes),
@@ -283,9 +281,33 @@ fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) {
     let (len, first_id) = (stream.entries.metadata().len, stream.entries.metadata().first_id);
     let position = position.filter(|(last_read, _)| *last_read < first_id);
     let unread = position.map_or(0, |(_, unread)| unread.saturating_sub(len));
-    let released = release_pending(stream);
     ks.propagate_as(|args| args.arg("XTRIM").arg(key.bytes).arg("MAXLEN").number(len));
+    ks.changed_without_capture(key, NotifyClass::STREAM, "xtrim", trimmed as usize);
+    count(ks, key, |stats| {
+        stats.trimmed += trimmed;
+        stats.trimmed_unread += unread;
+    });
     // Valkey has no `XTRIM ... DELREF`.
+    release_pending(ks, key, usize::MAX);
+}
+
+/// Removes the IDs of trimmed entries from the pending entries lists, which would otherwise have no
+/// limit. Also removes the oldest IDs of a list that has more than `len_max`.
+fn release_pending(ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: usize) {
+    let Ok(Some(stream)) = ks.write_no_touch::<Stream>(key) else { return };
+    let first_id = stream.entries.metadata().first_id;
+    let released = Vec::from_iter(stream.groups.iter().filter_map(|(name, group)| {
+        let excess = group.pending().len().saturating_sub(len_max);
+        let ids = group.pending().keys().enumerate();
+        let ids = ids.take_while(|(at, id)| *at < excess || **id < first_id);
+        let ids = Vec::from_iter(ids.map(|(_, id)| *id));
+        (!ids.is_empty()).then(|| (name.to_vec(), ids))
+    }));
+    let Some(pending) = released.iter().map(|(_, ids)| ids.len()).max() else { return };
+    for (name, ids) in &released {
+        let group = stream.groups.get_mut(name).expect("it was just listed");
+        ids.iter().for_each(|id| _ = group.remove_pending(*id));
+    }
     for (group, ids) in &released {
         for ids in ids.chunks(1024) {
             ks.propagate_as(|args| {
@@ -294,16 +316,18 @@ fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) {
             });
         }
     }
-    let pending = released.iter().map(|(_, ids)| ids.len() as u64).max().unwrap_or(0);
-    ks.changed_without_capture(key, NotifyClass::STREAM, "xtrim", trimmed as usize);
+    ks.metadata_changed(key, pending);
+    count(ks, key, |stats| stats.trimmed_pending += pending as u64);
+}
+
+/// Updates the statistics of a stream, and logs its first loss.
+fn count(ks: &Keyspace<'_>, key: &Key<'_>, update: impl FnOnce(&mut FeedStats)) {
+    let has_loss = |stats: &FeedStats| stats.trimmed_unread + stats.trimmed_pending > 0;
     let first_loss =
         ks.store.outboxes.with(ks.db, key.bytes, |Outbox { stats, stream, .. }| {
-            let is_first =
-                unread + pending > 0 && stats.trimmed_unread + stats.trimmed_pending == 0;
-            stats.trimmed += trimmed;
-            stats.trimmed_unread += unread;
-            stats.trimmed_pending += pending;
-            is_first.then(|| stream.clone())
+            let had_loss = has_loss(stats);
+            update(stats);
+            (!had_loss && has_loss(stats)).then(|| stream.clone())
         });
     if let Some(name) = first_loss {
         tracing::warn!(
@@ -311,19 +335,4 @@ fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) {
              acknowledged. Raise its maxlen and maxbytes, or add consumers"
         );
     }
-}
-
-/// Removes the IDs of trimmed entries from the pending entries lists, which would otherwise have no
-/// limit. Returns them with their groups.
-fn release_pending(stream: &mut Stream) -> Vec<(Vec<u8>, Vec<StreamId>)> {
-    let first_id = stream.entries.metadata().first_id;
-    let released = Vec::from_iter(stream.groups.iter().filter_map(|(name, group)| {
-        let ids = Vec::from_iter(group.pending().range(..first_id).map(|(id, _)| *id));
-        (!ids.is_empty()).then(|| (name.to_vec(), ids))
-    }));
-    for (name, ids) in &released {
-        let group = stream.groups.get_mut(name).expect("it was just listed");
-        ids.iter().for_each(|id| _ = group.remove_pending(*id));
-    }
-    released
 }

@@ -21,6 +21,7 @@ use crate::server::Server;
 use crate::server::command::CommandError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(20);
 
 type Answers = Result<Vec<Vec<u8>>, CommandError>;
 
@@ -108,7 +109,7 @@ pub(super) async fn ask_primary(
 }
 
 /// Sends a command that can be repeated safely to one node. Then sends `poll` on the same connection,
-/// every millisecond, until `is_done` accepts a reply. Returns the reply to the command.
+/// at growing intervals, until `is_done` accepts a reply. Returns the reply to the command.
 pub async fn ask_and_poll(
     server: &Server,
     (host, port): (String, u16),
@@ -157,11 +158,11 @@ impl Request {
         let bytes_max =
             usize::try_from(server.config.proto_max_bulk_len.get()).unwrap_or(usize::MAX);
         let reply = connection.query(bytes, *preamble_count, bytes_max, *time_limit).await?;
-        let mut last = reply.clone();
+        let (mut last, start) = (reply.clone(), Instant::now());
         while let Some((poll, is_done)) = poll
             && !is_done(server, &last)
         {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep((start.elapsed() / 8).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
             last = connection.query(poll, 0, bytes_max, *time_limit).await?;
         }
         Ok(reply.into())

@@ -173,6 +173,17 @@ impl ChangeFeed {
         format!("{} db={}{patterns}{separator}{}", self.stream, self.db, self.events.join(","))
     }
 
+    /// Returns the bytes that the stream reserves of a `limit` that applies to `all` these feeds.
+    fn share_of<'a>(&self, limit: u64, all: impl Iterator<Item = &'a Self>) -> u64 {
+        let Some(own) = self.bytes_max else {
+            return (limit / DEFAULT_BYTES_DIVISOR / all.count() as u64).max(BYTES_MIN);
+        };
+        let room = (limit / BYTES_DIVISOR_MIN).max(BYTES_MIN);
+        let wanted = all.filter_map(|it| it.bytes_max).map(|it| u128::from(it.min(room)));
+        let part = u128::from(room) * u128::from(own.min(room)) / wanted.sum::<u128>();
+        own.min(part as u64).max(BYTES_MIN)
+    }
+
     fn parse(text: &str) -> Result<Self, String> {
         let mut words = text.split_whitespace();
         let stream = words.next().filter(|word| !word.contains('='));
@@ -296,36 +307,25 @@ impl Config {
     /// Returns the limits for the stream of a feed, if that is defined.
     pub fn feed_stream_limits(&self, db: u16, stream: &[u8]) -> Option<StreamLimits> {
         let feeds = self.change_feed.all();
-        let ChangeFeed { len_max, bytes_max, .. } =
-            *feeds.iter().find(|feed| feed.has_stream(db, stream))?;
-        let share =
-            |limit: u64| (limit / DEFAULT_BYTES_DIVISOR / feeds.len() as u64).max(BYTES_MIN);
+        let feed = feeds.iter().find(|feed| feed.has_stream(db, stream))?;
         let is_tiered = !self.tiered_storage_path.is_empty();
         let (maxmemory, quota) = (self.maxmemory.get(), self.database_limits.get(db).quota);
-        let limit = match is_tiered {
-            true => Some(self.tiered_storage_size.get()),
-            false => [maxmemory, quota].into_iter().filter(|it| *it > 0).min(),
-        };
-        let bytes = match (limit, bytes_max) {
-            (None, own) => own.unwrap_or(DEFAULT_BYTES_MAX),
-            (Some(limit), None) if is_tiered => share(limit).min(DEFAULT_BYTES_MAX),
-            (Some(limit), None) => share(limit),
-            (Some(limit), Some(own)) => {
-                let room = (limit / BYTES_DIVISOR_MIN).max(BYTES_MIN);
-                let all =
-                    feeds.iter().filter_map(|it| it.bytes_max).map(|it| u128::from(it.min(room)));
-                let part = u128::from(room) * u128::from(own.min(room)) / all.sum::<u128>();
-                own.min(part as u64).max(BYTES_MIN)
-            }
-        };
+        let limit = if is_tiered { self.tiered_storage_size.get() } else { maxmemory };
+        let shares = [
+            (limit > 0).then(|| feed.share_of(limit, feeds.iter())),
+            (quota > 0).then(|| feed.share_of(quota, feeds.iter().filter(|it| it.db == db))),
+            (is_tiered || limit == 0 && quota == 0)
+                .then(|| feed.bytes_max.unwrap_or(DEFAULT_BYTES_MAX)),
+        ];
+        let bytes = shares.into_iter().flatten().min().expect("the last one applies otherwise");
         // A quota would count what the stream borrows.
-        let can_borrow = is_tiered || maxmemory > 0 && quota == 0;
+        let can_borrow = limit > 0 && quota == 0;
         Some(StreamLimits {
-            len: len_max,
+            len: feed.len_max,
             bytes,
-            bytes_max: if can_borrow { bytes_max.unwrap_or(u64::MAX) } else { bytes },
+            bytes_max: if can_borrow { feed.bytes_max.unwrap_or(u64::MAX) } else { bytes },
             pending: match is_tiered && maxmemory > 0 {
-                true => share(maxmemory) / PENDING_ID_BYTES,
+                true => maxmemory / DEFAULT_BYTES_DIVISOR / feeds.len() as u64 / PENDING_ID_BYTES,
                 false => u64::MAX,
             },
         })

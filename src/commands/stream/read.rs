@@ -243,11 +243,14 @@ impl<'a> ReadRequest<'a> {
             return Err(CommandError::err("MAXCOUNT must be greater than or equal to COUNT"));
         }
         let half = streams.len() / 2;
-        let is_feed = |key| cx.server.config.change_feed.has_stream(cx.ks.db, key);
+        let feed_limits = |key| cx.server.config.feed_stream_limits(cx.ks.db, key);
         if [count, entries_max, bytes_max] == [usize::MAX; 3]
             && !cx.ks.is_replay
-            && streams.first(half).iter().any(is_feed)
+            && cx.server.config.change_feed.is_set()
+            && let Some(limits) = streams.first(half).iter().find_map(feed_limits)
         {
+            // The entries of several such replies can be pending at once.
+            entries_max = (limits.pending as usize / 8).max(1);
             bytes_max = FEED_REPLY_BYTES_MAX;
         }
         Ok(Self {

@@ -155,6 +155,19 @@ fn failover_that_loses_entries_leaves_a_gap() {
 }
 
 #[test]
+fn delivery_follows_a_failover_although_the_old_node_hangs() {
+    let ([first, second, _third], replica) = &start_with_replica_of_stream();
+    let writer = &mut first.client();
+    second.while_stopped(|| {
+        run(writer, "INCR {b}n");
+        wait_until("the delivery hangs", || stat(writer, "status") == "stalled");
+        ok(replica, "CLUSTER FAILOVER TAKEOVER");
+        wait_for_delivery(writer);
+    });
+    assert!(!first.log().contains("did not answer"), "it has waited for the node timeout");
+}
+
+#[test]
 fn failover_that_loses_nothing_leaves_no_gap() {
     let ([first, mut second, _third], replica) = start_with_replica_of_stream();
     let writer = &mut first.client();

@@ -74,6 +74,16 @@ fn stream_with_a_large_maxbytes_leaves_half_of_the_cache() {
 }
 
 #[test]
+fn feeds_of_other_databases_take_no_part_of_a_quota() {
+    let feeds = ["--change-feed", "feed maxbytes=4mb; other db=1 maxbytes=1gb"];
+    let server =
+        start(&[&feeds, UNCOMPRESSED, &["--database-limits", "0 maxmemory 10mb"]].concat());
+    let client = &mut server.client();
+    (0..350).for_each(|_| run(client, "SETRANGE k 10000 x"));
+    assert_eq!(entries(client).len(), 350);
+}
+
+#[test]
 fn stream_with_a_large_maxbytes_leaves_half_of_the_device() {
     let server = start(&[DEMOTE_ALL, &["--change-feed", "feed maxbytes=1gb"]].concat());
     let client = &mut server.client();
@@ -89,10 +99,17 @@ fn pending_entries_of_a_tiered_stream_fit_in_memory() {
     (0..10).for_each(|n| run(client, &format!("XGROUP CREATE feed g{n} $ MKSTREAM")));
     client.call(&["EVAL", "for _ = 1, 3000 do redis.call('INCR', 'n') end", "0"]);
     wait_for_delivery(client);
-    (0..10).for_each(|n| run(client, &format!("XREADGROUP GROUP g{n} c STREAMS feed >")));
-    // An eighth of the memory holds 21,000 IDs.
-    wait_for_length(client, 2000..=2200);
-    assert!(number(client, "trimmed_pending") >= 800);
+    let read = call(client, "XREADGROUP GROUP g0 c STREAMS feed >").matches("incrby").count();
+    assert_eq!(read, 20_971 / 8, "one reply leaves room in the lists");
+    (0..10)
+        .for_each(|n| run(client, &format!("XREADGROUP GROUP g{n} c COUNT 3000 STREAMS feed >")));
+    // An eighth of the memory holds 20,971 IDs.
+    wait_until("the oldest IDs are released", || {
+        let count = |n| call(client, &format!("XPENDING feed g{n}"))[2..6].parse::<u64>();
+        (0..10).map(count).sum::<Result<u64, _>>().expect("four digits") <= 20_971
+    });
+    assert!(number(client, "trimmed_pending") >= 903);
+    assert_eq!(call(client, "XLEN feed"), ":3000", "other groups may need the entries");
 }
 
 /// Returns a server whose stream has 400 unread entries, which take 60% of its memory.
