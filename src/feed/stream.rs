@@ -332,7 +332,7 @@ fn count(ks: &Keyspace<'_>, key: &Key<'_>, update: impl FnOnce(&mut FeedStats)) 
     if let Some(name) = first_loss {
         tracing::warn!(
             "The change feed {name} has trimmed entries that a consumer group has not read or not \
-             acknowledged. Raise its maxlen and maxbytes, or add consumers"
+             acknowledged. Add consumers, or raise maxlen, maxbytes or the memory of this node"
         );
     }
 }

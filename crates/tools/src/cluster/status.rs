@@ -53,6 +53,8 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
     }
     let problems = problems::find(&cluster, &states).await?;
     for Problem { cause, remedy } in &problems {
+        // The cause can end with the error of a server.
+        let cause = cause.trim_end_matches('.');
         report.say(&format!("Problem: {cause}.\n  {remedy}."));
     }
     report.set("problems", problems.iter().map(|it| it.cause.as_str()).collect());
