@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use serde_json::Value;
 use tsubame_base::sys::unix_ms;
 
-use super::{Storage, address, data, info, mark_time, start_target, wait_for_upload};
+use super::{Storage, address, checkpoint, data, info, mark_time, start_target, wait_for_upload};
 use crate::cluster::nodes::node_text;
 use crate::migration::slots::{ok, run};
 use crate::support::{Server, wait_until};
@@ -141,7 +141,8 @@ fn slot_that_is_split_between_two_nodes_is_a_gap() {
     for node in [target, source] {
         ok(node, &format!("CLUSTER SETSLOT 3300 NODE {}", ids[1]));
     }
-    wait_for_upload(&[source, target]);
+    // The next upload of the target starts its claim on the slot. The source must get past that time.
+    checkpoint(&[source, target]);
     assert_eq!(storage.restore(""), before);
     let list: Value = storage.succeed("list URL");
     assert_eq!(list["windows"].as_array().map(Vec::len), Some(2), "{list:#}");
