@@ -257,8 +257,8 @@ fn pending_count(stream: &Stream) -> u64 {
 
 /// Returns how much more the streams can borrow. It is negative if they must return memory.
 fn free_bytes(server: &Server) -> i64 {
-    if let Some(tiering) = &server.tiering {
-        return tiering.bytes_below_fill_level(FREE_DEVICE_PERCENT);
+    if let Some(bytes) = server.free_device_bytes(FREE_DEVICE_PERCENT) {
+        return bytes;
     }
     let borrowed: u64 =
         server.engine.store.outboxes.with_all(|all| all.iter().map(Outbox::borrowed_bytes).sum());

@@ -41,6 +41,12 @@ pub fn memory_budget(maxmemory: u64) -> u64 {
 }
 
 impl Server {
+    /// Returns how much the device can take until it is `margin_percent` below its fill level, or `None`
+    /// without tiered storage. The result is negative above that level.
+    pub fn free_device_bytes(&self, margin_percent: u64) -> Option<i64> {
+        self.tiering.as_ref().map(|tiering| tiering.bytes_below_fill_level(margin_percent))
+    }
+
     /// Discards what the demotion scan has found so far, because the data set has been replaced.
     pub fn restart_demotion_scan(&self) {
         self.tiering.iter().for_each(Tiering::restart_scan);
@@ -262,9 +268,8 @@ impl Tiering {
         self.excess_bytes.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns how much the device can take until it is `margin_percent` below its fill level. The result
-    /// is negative above that. It takes time in proportion to the size of the device.
-    pub fn bytes_below_fill_level(&self, margin_percent: u64) -> i64 {
+    /// See [`Server::free_device_bytes`]. It takes time in proportion to the size of the device.
+    fn bytes_below_fill_level(&self, margin_percent: u64) -> i64 {
         let usage = self.tier.log.usage();
         let capacity = u64::from(usage.blocks) * self.tier.log.block_bytes() as u64;
         (capacity / 100 * (FILL_PERCENT - margin_percent)) as i64 - usage.live_bytes as i64
