@@ -195,6 +195,7 @@ fn burst_after_many_small_entries_is_trimmed() {
     let script = "for n = 1, 70000 do redis.call('XADD', KEYS[1], n * 1000, 'f', 'v') end";
     client.call(&["EVAL", script, "1", "feed"]);
     (0..600).for_each(|_| run(client, "SETRANGE k 60000 x"));
+    wait_for_delivery(client);
     assert!(number(client, "trimmed") > 0);
 }
 
