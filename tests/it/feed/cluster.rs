@@ -215,6 +215,7 @@ fn loss_of_entries_whose_keys_have_moved_leaves_a_gap() {
     // Several cron ticks pass.
     source.client().call(&["BLPOP", "{f}none", "0.3"]);
     assert_eq!(term(), first);
+    assert!(!node_text(&source, "INFO feeds").contains("feed_0"), "a restore would be refused");
 }
 
 /// Regression test: an offloaded delivery trimmed inside a node that it had not read.

@@ -4,12 +4,15 @@ use tsubame_storage::feed::{FeedStats, Outbox};
 
 use super::InfoWriter;
 
-/// Has a line for each feed that is defined or has undelivered records.
+/// Has a line for each feed that is defined here or on the primary, or has undelivered records.
 pub(super) fn feeds(out: &mut InfoWriter<'_>) {
     out.section("Feeds");
     let (outboxes, now_ms) = (&out.server.engine.store.outboxes, out.now_ms);
     let feeds = out.server.config.change_feed.all();
     feeds.iter().for_each(|feed| outboxes.with(feed.db, feed.stream.as_bytes(), |_| ()));
+    let is_defined =
+        |it: &Outbox| feeds.iter().any(|feed| feed.has_stream(it.stream.db, &it.stream.key));
+    let is_listed = |it: &&Outbox| is_defined(it) || it.is_declared || !it.is_empty();
     let describe = |outbox: &Outbox| {
         let FeedStats {
             dropped,
@@ -23,7 +26,7 @@ pub(super) fn feeds(out: &mut InfoWriter<'_>) {
             ..
         } = outbox.stats;
         let (stream, error) = (&outbox.stream, outbox.error.clone().filter(|_| !outbox.is_empty()));
-        let status = match feeds.iter().any(|feed| feed.has_stream(stream.db, &stream.key)) {
+        let status = match is_defined(outbox) {
             _ if error.is_some() => "failing",
             true if outbox.is_stalled() => "stalled",
             true => "ok",
@@ -42,7 +45,8 @@ pub(super) fn feeds(out: &mut InfoWriter<'_>) {
         );
         (line, error)
     };
-    let lines = outboxes.with_all(|outboxes| Vec::from_iter(outboxes.iter().map(describe)));
+    let lines = outboxes
+        .with_all(|outboxes| Vec::from_iter(outboxes.iter().filter(is_listed).map(describe)));
     for (index, (line, error)) in lines.into_iter().enumerate() {
         out.field(format!("feed_{index}"), line);
         error.into_iter().for_each(|it| out.field(format!("feed_{index}_error"), one_line(&it)));
