@@ -77,6 +77,8 @@ struct BatchSplitter {
     unknown_db: Option<i32>,
     /// The primary has sent REPLCONF GETACK.
     wants_ack: bool,
+    /// An unanswered GETACK has the argument FSYNC.
+    wants_fsync: bool,
     /// The batch must end after a CLUSTER command. Its log offset orders it relative to slot
     /// information from the cluster bus.
     must_end_batch: bool,
@@ -94,6 +96,7 @@ impl BatchSplitter {
             in_transaction: false,
             unknown_db: None,
             wants_ack: false,
+            wants_fsync: false,
             must_end_batch: false,
             databases,
             batch_bytes,
@@ -131,7 +134,10 @@ impl BatchSplitter {
             }
             RecordKind::Multi => self.in_transaction = true,
             RecordKind::Exec => self.in_transaction = false,
-            RecordKind::ReplConf { wants_ack } => self.wants_ack |= wants_ack,
+            RecordKind::ReplConf { wants_ack: true } => {
+                self.wants_ack = true;
+                self.wants_fsync |= self.decoder.args(record).is(2, "fsync");
+            }
             RecordKind::Command => {
                 let name = self.decoder.args(record).at(0);
                 self.must_end_batch |= CommandTable::get().is_cluster(name);
@@ -439,6 +445,11 @@ impl Applier {
                 done = self.queue.wait_until_applied(pending_getack.map_or(0, |(first, _)| first)), if pending_getack.is_some() => {
                     done?;
                     pending_getack = pending_getack.filter(|(first, last)| first < last).map(|(_, last)| (last, last));
+                    if splitter.wants_fsync {
+                        splitter.wants_fsync = pending_getack.is_some();
+                        let applied = self.server.engine.oplog.end();
+                        Persistence::of(&self.server).aof.request_sync(applied);
+                    }
                     next_ack = Instant::now();
                 }
             }

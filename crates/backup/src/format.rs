@@ -227,8 +227,11 @@ pub fn decode_manifest<T: DeserializeOwned>(object: Bytes, id: &str) -> Result<T
 
 /// Returns the number of bytes at the end of a segment's log that only keep replicas alive.
 pub fn keepalive_bytes(segment: &[u8]) -> usize {
-    const COMMANDS: [&[u8]; 2] =
-        [b"*1\r\n$4\r\nPING\r\n", b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n"];
+    const COMMANDS: [&[u8]; 3] = [
+        b"*1\r\n$4\r\nPING\r\n",
+        b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n",
+        b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$5\r\nFSYNC\r\n",
+    ];
     let content = &segment[..segment.len().saturating_sub(TRAILER_BYTES)];
     let mut rest = content;
     while let Some(shorter) = COMMANDS.iter().find_map(|command| rest.strip_suffix(*command)) {

@@ -8,6 +8,7 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, TimeoutReply,
     WaitTarget, int_arg,
 };
+use crate::persistence::Persistence;
 
 static WAIT: CommandSpec = CommandSpec {
     name: "wait",
@@ -65,6 +66,14 @@ fn wait_for_acks(cx: &mut Cx<'_>, target: WaitTarget, deadline_ms: Option<u64>) 
     if target.is_reached(cx.server)? {
         target.write_reply(cx.server, &mut cx.reply);
     } else {
+        if target.local == Some(true) {
+            // The log may have been restarted since the client's last write.
+            let offset = target.offset.min(cx.server.engine.oplog.end());
+            Persistence::of(cx.server).aof.request_sync(offset);
+        }
+        if target.local.is_some() && target.replicas > 0 {
+            cx.server.request_replica_fsync();
+        }
         cx.ks.effects.needs_acks |= target.replicas > 0;
         cx.block([], BlockedKind::None, deadline_ms, TimeoutReply::Progress(target));
     }

@@ -51,6 +51,8 @@ pub struct Aof {
     writer: Mutex<Option<AofWriter>>,
     /// The log offset up to which all data has been written to the files.
     written_offset: AtomicU64,
+    /// The highest log offset that a `WAITAOF` has waited for, here or on the primary.
+    requested_sync_offset: AtomicU64,
     is_on: AtomicBool,
     /// Whether a base file exists. Without one, the incremental files are not loaded at startup.
     has_base: AtomicBool,
@@ -214,6 +216,7 @@ impl Aof {
         let syncer = syncer(receiver);
         let has_base = syncer.temp_incr_name.is_none();
         self.written_offset.store(writer.written_offset(), Ordering::Release);
+        self.requested_sync_offset.store(0, Ordering::Release);
         *self.writer.lock() = Some(writer);
         let thread = std::thread::Builder::new().name("aof".into()).spawn(|| syncer.run())?;
         *self.syncer.lock() = Some(SyncerHandle { requests, thread, location });
@@ -264,6 +267,13 @@ impl Aof {
     /// Returns the log offset up to which all data has been written to the files.
     pub fn written_offset(&self) -> u64 {
         self.written_offset.load(Ordering::Acquire)
+    }
+
+    /// Requests an early fsync of the log up to `offset`, under any `appendfsync` policy.
+    pub fn request_sync(&self, offset: u64) {
+        if self.requested_sync_offset.fetch_max(offset, Ordering::AcqRel) < offset {
+            self.wake();
+        }
     }
 
     /// Wakes the syncer thread.

@@ -32,6 +32,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The fsync interval of `appendfsync everysec`.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The fsync interval while a client waits in `WAITAOF`.
+const REQUESTED_SYNC_INTERVAL: Duration = Duration::from_millis(10);
+
 /// A group commit waits for more clients for at most the last fsync's duration divided by this.
 const GROUP_COMMIT_DELAY_DIVISOR: u32 = 4;
 
@@ -168,12 +171,32 @@ impl AofSyncer {
 
     /// Returns how long the thread can sleep if there are no new writes.
     fn park_duration(&self) -> Duration {
-        let has_unsynced = self.with_writer(|writer| writer.has_unsynced());
-        if has_unsynced && self.server.config.appendfsync.get() == AppendFsync::EverySec {
-            let since = self.state.synced_at.map_or(SYNC_INTERVAL, |at| at.elapsed());
-            return SYNC_INTERVAL.saturating_sub(since).max(Duration::from_millis(1));
+        match self.time_until_sync() {
+            Some(_) if self.is_sync_suspended() => RETRY_INTERVAL,
+            time => time.unwrap_or(SYNC_INTERVAL),
         }
-        SYNC_INTERVAL
+    }
+
+    /// Returns the time until the next fsync is due, or `None` if nothing needs one.
+    fn time_until_sync(&self) -> Option<Duration> {
+        let (has_unsynced, has_failed) = self.with_writer(|it| (it.has_unsynced(), it.sync_failed));
+        let aof = &Persistence::of(&self.server).aof;
+        let requested = aof.requested_sync_offset.load(Ordering::Acquire);
+        let is_requested = aof.has_base() && requested > self.server.engine.durable_offset.synced();
+        let interval = match self.server.config.appendfsync.get() {
+            _ if !has_unsynced => return None,
+            AppendFsync::Always => Duration::ZERO,
+            _ if is_requested && !has_failed => REQUESTED_SYNC_INTERVAL,
+            AppendFsync::No if !has_failed => return None,
+            AppendFsync::EverySec | AppendFsync::No => SYNC_INTERVAL,
+        };
+        let elapsed = self.state.synced_at.map_or(interval, |at| at.elapsed());
+        Some(interval.saturating_sub(elapsed))
+    }
+
+    fn is_sync_suspended(&self) -> bool {
+        self.server.config.no_appendfsync_on_rewrite.get()
+            && Persistence::of(&self.server).is_snapshotting()
     }
 
     fn sync_if_due(&mut self) {
@@ -185,9 +208,7 @@ impl AofSyncer {
                 let _ = done.send(());
             }
         }
-        if server.config.no_appendfsync_on_rewrite.get()
-            && Persistence::of(&server).is_snapshotting()
-        {
+        if self.is_sync_suspended() {
             if self.is_fsync_always() {
                 // This setting trades durability for latency, so release the replies without an
                 // fsync.
@@ -195,14 +216,7 @@ impl AofSyncer {
             }
             return;
         }
-        let is_due = match server.config.appendfsync.get() {
-            AppendFsync::No => false,
-            AppendFsync::EverySec => {
-                self.state.synced_at.is_none_or(|at| at.elapsed() >= SYNC_INTERVAL)
-            }
-            AppendFsync::Always => true,
-        };
-        if is_due && self.with_writer(|writer| writer.has_unsynced()) {
+        if self.time_until_sync() == Some(Duration::ZERO) {
             if self.is_fsync_always() {
                 self.wait_for_group_commit();
             }
@@ -285,9 +299,8 @@ impl AofSyncer {
         self.server.strong().inspect(|consensus| consensus.record_fsync(offset));
         let workers = self.server.engine.durable_offset.advance(offset);
         self.server.try_commit();
-        if self.server.strong().is_some() {
-            self.server.replication.ack_request.notify_one();
-        }
+        // On a replica, a commit or a `WAITAOF` of the primary may be waiting for this offset.
+        self.server.replication.ack_request.notify_one();
         self.server.post_to(workers, || Message::LogAdvanced);
     }
 
@@ -325,12 +338,12 @@ impl AofSyncer {
     /// Replaces the old base and the incremental files before the snapshot point with a new base.
     fn replace_base(&mut self, new_base: &NewBase) -> io::Result<()> {
         let is_first = self.temp_incr_name.is_some();
-        let name = if new_base.location == self.location {
-            self.replace_base_in_place(new_base)?
-        } else {
-            self.relocate(new_base)?
+        let has_moved = new_base.location != self.location;
+        let name = match has_moved {
+            true => self.relocate(new_base)?,
+            false => self.replace_base_in_place(new_base)?,
         };
-        if is_first {
+        if is_first || has_moved {
             let synced = self.sync();
             self.advance_durable_offset(synced);
             // A write error of a previous AOF no longer applies.

@@ -1,5 +1,7 @@
 //! Control commands that a primary adds to its replication stream.
 
+use std::sync::atomic::Ordering;
+
 use tsubame_base::sys::unix_ms;
 use tsubame_storage::oplog::write_command;
 
@@ -13,8 +15,17 @@ impl Server {
         let is_failing_over =
             self.cluster.is_some() && self.pause.is_active_for(PausePurpose::Failover, unix_ms());
         if !is_failing_over && self.pause.purpose() != Some(PausePurpose::SaveOrLoad) {
-            self.broadcast_to_replicas(&["REPLCONF", "GETACK", "*"]);
+            let wants_fsync = self.replication.wants_fsync.swap(false, Ordering::AcqRel)
+                && self.replication.replicas.lock().iter().any(|replica| !replica.is_foreign);
+            let argument = if wants_fsync { "FSYNC" } else { "*" };
+            self.broadcast_to_replicas(&["REPLCONF", "GETACK", argument]);
         }
+    }
+
+    /// Makes the next REPLCONF GETACK also request an fsync. Redis and Valkey ignore the argument
+    /// that does so.
+    pub fn request_replica_fsync(&self) {
+        self.replication.wants_fsync.store(true, Ordering::Release);
     }
 
     /// Appends a command to the stream, and publishes the log. Does nothing on a replica, which

@@ -418,6 +418,8 @@ pub struct Replication {
     pub(crate) ack_notify: Notify,
     /// Makes this replica send an acknowledgement.
     pub(crate) ack_request: Notify,
+    /// A `WAITAOF` has begun to wait for replicas since the last REPLCONF GETACK.
+    wants_fsync: AtomicBool,
     pub stats: ReplicationStats,
 }
 
@@ -471,6 +473,7 @@ impl Default for Replication {
             keepalive_range: Mutex::default(),
             ack_notify: Notify::new(),
             ack_request: Notify::new(),
+            wants_fsync: AtomicBool::new(false),
             stats: ReplicationStats::default(),
         }
     }

@@ -3,6 +3,8 @@
 mod aof;
 mod dump_restore;
 mod formats;
+#[cfg(target_os = "linux")]
+mod fsync;
 mod interchange;
 mod large_values;
 pub(crate) mod module_data;

@@ -3,12 +3,15 @@
  *   fsync-delay       milliseconds, read at every fsync
  *   clock-offset      milliseconds, read at startup
  *   disk-hangs        while it exists, every fsync and every write to an AOF waits
+ *   fsync-log         if it exists, every fdatasync first appends a byte to it
+ *   fsync-hangs       while it exists, every fsync waits
  *   disk-is-full      if it exists, a write to an AOF fails
  *   NAME.test         N, if this host name has the address 127.0.0.N
  *   primary-refuses   if it exists, the replication thread cannot connect */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/prctl.h>
@@ -70,15 +73,24 @@ ssize_t writev(int fd, const struct iovec *parts, int count) {
     return may_write(fd) ? syscall(SYS_writev, fd, parts, count) : -1;
 }
 
-int fsync(int fd) {
+static void delay_fsync(void) {
+    while (access("fsync-hangs", F_OK) == 0) usleep(20000);
     wait_for_disk();
     usleep(read_number("fsync-delay") * 1000);
+}
+
+int fsync(int fd) {
+    delay_fsync();
     return syscall(SYS_fsync, fd);
 }
 
 int fdatasync(int fd) {
-    wait_for_disk();
-    usleep(read_number("fsync-delay") * 1000);
+    int log = open("fsync-log", O_WRONLY | O_APPEND | O_CLOEXEC);
+    if (log >= 0) {
+        syscall(SYS_write, log, ".", 1);
+        close(log);
+    }
+    delay_fsync();
     return syscall(SYS_fdatasync, fd);
 }
 
