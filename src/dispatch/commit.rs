@@ -17,7 +17,7 @@ pub struct LogState {
     pub(super) has_unpublished_writes: bool,
     /// The tick at which writes were last published to log readers.
     pub(super) published_at: u64,
-    /// The log must be written to the AOF before any reply is sent.
+    /// The log must be written to the AOF before any reply to a write is sent.
     pub(super) needs_aof_write: bool,
     /// The log offset that must be durable before the replies written since
     /// [`Executor::take_reply_hold_offset`] may be sent.
@@ -102,15 +102,19 @@ impl Executor {
 
     /// Writes this executor's changes to the AOF. Must precede the replies that acknowledge them.
     ///
-    /// Returns 0 on success. If the file is busy, returns the log offset that the replies must wait
-    /// for. Does nothing if replies are held for an fsync anyway.
+    /// Returns 0 on success. If the file is busy, returns the log offset that those replies must
+    /// wait for. Does nothing if replies are held for an fsync anyway.
     #[inline]
     pub fn write_aof(&mut self) -> u64 {
         if self.log.needs_aof_write {
             let log_sink = &self.server.services.log_sink;
             self.log.needs_aof_write = !log_sink.write_aof(&self.server, self.log.write_offset);
         }
-        if self.log.needs_aof_write { self.log.write_offset } else { 0 }
+        match self.log.needs_aof_write {
+            // A full synchronization may have restarted the log at a lower offset.
+            true => self.log.write_offset.min(self.server.engine.oplog.end()),
+            false => 0,
+        }
     }
 
     /// Holds the next replies until the log is durable up to `offset`.

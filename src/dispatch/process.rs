@@ -133,11 +133,13 @@ fn start_or_resume(call: &mut Call<'_>) -> Result<(), Stop> {
             call.executor.claim_logged_writes();
         }
     }
+    // A read may log the deletion of an expired key, which its reply need not wait for.
+    let may_write = !call.command.flags.intersects(Flags::READONLY);
     let Call { executor, client, args, out, .. } = call;
     if executor.transaction.is_on_fiber() {
         client.was_long = Some(executor.transaction.has_suspended());
     }
-    if executor.log.write_offset != offset_before || is_resumed {
+    if (executor.log.write_offset != offset_before || is_resumed) && may_write {
         client.write_offset = executor.log.write_offset;
     }
     if client.blocked.is_some() {

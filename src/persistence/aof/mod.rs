@@ -18,7 +18,7 @@ mod writer;
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::{JoinHandle, Thread};
 
@@ -32,13 +32,13 @@ pub(super) use rewrite::watch_config;
 pub use start::{ReloadAofError, reload_aof};
 use syncer::{AofSyncer, SyncerRequest};
 use tsubame_storage::oplog::DurableOffset;
-use writer::AofWriter;
+use writer::{AofWriter, Event, run_write_thread};
 
 /// The ID of the client that replays the AOF. No connection has this ID.
 pub const LOADER_CLIENT_ID: u64 = 0;
 
 /// How often a worker yields the CPU while the writer is locked before it leaves the write to the
-/// syncer thread. Each attempt takes a few microseconds.
+/// write thread. Each attempt takes a few microseconds.
 const LOCK_ATTEMPTS_MAX: u32 = 200;
 
 /// The AOF state that is shared between threads. "The log" in this module is the operation log
@@ -49,6 +49,10 @@ pub struct Aof {
     syncer: Mutex<Option<SyncerHandle>>,
     /// The writer of the current incremental file. Locked only for the duration of a write.
     writer: Mutex<Option<AofWriter>>,
+    /// Schedules events for the latest writer.
+    events: Mutex<Option<Sender<(u64, Event)>>>,
+    /// Whether a write may wait for the disk. Changed only while the writer is locked.
+    may_block: AtomicBool,
     /// The log offset up to which all data has been written to the files.
     written_offset: AtomicU64,
     /// The highest log offset that a `WAITAOF` has waited for, here or on the primary.
@@ -70,12 +74,16 @@ pub struct Aof {
     delayed_syncs: AtomicU64,
     /// The monotonic time at which the syncer began I/O that replies may wait for, or 0.
     blocked_since_ms: AtomicU64,
+    /// The same for the write thread.
+    writing_since_ms: AtomicU64,
 }
 
 #[derive(Debug)]
 struct SyncerHandle {
     requests: Sender<SyncerRequest>,
     thread: JoinHandle<()>,
+    /// Wakes the write thread, which ends when this is dropped.
+    write_requests: SyncSender<()>,
     location: AofLocation,
 }
 
@@ -93,12 +101,13 @@ pub struct AofSizes {
 }
 
 impl Aof {
-    /// Returns for how long replies have been waiting for one operation of the syncer, or 0.
+    /// Returns for how long replies have been waiting for one disk operation, or 0.
     pub fn blocked_for_ms(&self) -> u64 {
-        match self.blocked_since_ms.load(Ordering::Relaxed) {
+        let elapsed_ms = |since_ms: &AtomicU64| match since_ms.load(Ordering::Relaxed) {
             0 => 0,
             since_ms => tsubame_base::sys::monotonic_ms().saturating_sub(since_ms),
-        }
+        };
+        elapsed_ms(&self.blocked_since_ms).max(elapsed_ms(&self.writing_since_ms))
     }
 
     /// Returns `true` if writes are being appended to the AOF.
@@ -166,23 +175,25 @@ impl Aof {
 
     /// Records that the replication ID changes at `offset`. The caller holds the global barrier.
     pub fn record_repl_id(&self, offset: u64, repl_id: ReplId) {
-        if let Some(writer) = &mut *self.writer.lock() {
-            writer.set_repl_id_at(offset, repl_id);
-        }
+        self.schedule(offset, Event::ReplId(repl_id));
     }
 
     /// Leaves a range of the log out of the file: a command that a replica skipped, which would
     /// keep the file from loading. Called before the range is appended to the log.
     pub fn omit(&self, range: Range<u64>) {
-        if let Some(writer) = &mut *self.writer.lock() {
-            writer.omit(range);
-        }
+        self.schedule(range.start, Event::Omit(range.end));
     }
 
     /// Writes a `#TIME` line at `offset`. Called before the following commands are logged.
     pub fn record_replay_time(&self, offset: u64, time_ms: u64) {
-        if let Some(writer) = &mut *self.writer.lock() {
-            writer.set_replay_time_at(offset, time_ms);
+        self.schedule(offset, Event::ReplayTime(time_ms));
+    }
+
+    /// Makes the writer perform `event` at `offset`. The log must not have grown past it yet.
+    fn schedule(&self, offset: u64, event: Event) {
+        if let Some(events) = &*self.events.lock() {
+            // This fails if the AOF is off.
+            let _ = events.send((offset, event));
         }
     }
 
@@ -205,7 +216,7 @@ impl Aof {
         receiver.recv().unwrap_or_else(|_| Err(io::Error::other("the AOF was turned off")))
     }
 
-    /// Turns the AOF on and spawns the syncer thread.
+    /// Turns the AOF on and spawns its threads.
     fn start(
         &self,
         location: AofLocation,
@@ -214,12 +225,16 @@ impl Aof {
     ) -> io::Result<()> {
         let (requests, receiver) = channel();
         let syncer = syncer(receiver);
+        let (server, (write_requests, receiver)) = (syncer.server.clone(), sync_channel(1));
+        let write_thread = std::thread::Builder::new().name("aof-write".into());
+        write_thread.spawn(move || run_write_thread(&server, receiver))?;
         let has_base = syncer.temp_incr_name.is_none();
         self.written_offset.store(writer.written_offset(), Ordering::Release);
         self.requested_sync_offset.store(0, Ordering::Release);
+        *self.events.lock() = Some(writer.event_sender.clone());
         *self.writer.lock() = Some(writer);
         let thread = std::thread::Builder::new().name("aof".into()).spawn(|| syncer.run())?;
-        *self.syncer.lock() = Some(SyncerHandle { requests, thread, location });
+        *self.syncer.lock() = Some(SyncerHandle { requests, thread, write_requests, location });
         self.has_base.store(has_base, Ordering::Release);
         self.is_on.store(true, Ordering::Release);
         Ok(())
@@ -237,31 +252,32 @@ impl Aof {
         true
     }
 
-    /// Writes the log up to offset `end` to the file. Returns `false` if the writer stayed locked,
-    /// in which case the syncer thread performs the write.
+    /// Writes the log up to offset `end` to the file. Returns `false` if the caller might have had
+    /// to wait for the disk. The write thread then performs the write.
     pub fn write_through(&self, server: &Server, end: u64) -> bool {
-        let mut attempts = 0;
-        while self.is_on() && self.written_offset() < end {
-            let writer = self.writer.try_lock();
-            let is_written = writer.map(|mut writer| {
-                writer.as_mut().is_none_or(|writer| writer.write_pending(server))
-            });
-            match is_written {
-                Some(true) => break,
-                // Do not hold replies for a failing disk. Further writes are rejected.
-                Some(false) => {
-                    self.wake();
-                    break;
-                }
-                None if attempts < LOCK_ATTEMPTS_MAX => std::thread::yield_now(),
-                None => {
-                    self.wake();
-                    return false;
-                }
+        for _ in 0..LOCK_ATTEMPTS_MAX {
+            if !self.is_on() || self.written_offset() >= end {
+                return true;
             }
-            attempts += 1;
+            let writer = self.writer.try_lock();
+            // Checked after locking, because an fsync cannot start while the writer is locked.
+            if self.may_block.load(Ordering::Relaxed) {
+                break;
+            }
+            if let Some(mut writer) = writer {
+                if writer.as_mut().is_some_and(|writer| !writer.write_pending(server)) {
+                    // Do not hold replies for a failing disk. Further writes are rejected.
+                    self.wake();
+                }
+                return true;
+            }
+            std::thread::yield_now();
         }
-        true
+        if let Some(syncer) = &*self.syncer.lock() {
+            // If the queue is full, the pending request covers this write.
+            let _ = syncer.write_requests.try_send(());
+        }
+        false
     }
 
     /// Returns the log offset up to which all data has been written to the files.

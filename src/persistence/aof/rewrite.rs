@@ -25,7 +25,7 @@ use tsubame_types::Limits;
 use super::files::{AofLocation, open_locked};
 use super::hold;
 use super::syncer::{AofSyncer, NewBase, SyncState, SyncerRequest};
-use super::writer::AofWriter;
+use super::writer::{AofWriter, Event};
 use super::{Aof, Waker};
 use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::Persistence;
@@ -262,9 +262,7 @@ fn rewrite(
         Box::new(|executor| {
             let offset = executor.mark_snapshot_point();
             let db = executor.server.replication.primary_selected_db();
-            if let Some(writer) = &mut *Persistence::of(&executor.server).aof.writer.lock() {
-                writer.rotate_at(offset, db);
-            }
+            Persistence::of(&executor.server).aof.schedule(offset, Event::NextFile(db));
             // The loader checks that the first incremental file starts here.
             let end = executor.server.known_repl_id().map(|_| ("repl-offset", offset.to_string()));
             base_aux_fields().into_iter().chain(end).collect()

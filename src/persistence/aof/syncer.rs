@@ -4,7 +4,7 @@
 //! With `appendfsync always` it also writes the log, as one group commit for all waiting clients.
 //! Their replies are released when the durable offset advances
 //! ([`tsubame_storage::oplog::DurableOffset`]). With other policies the workers write the log
-//! ([`super::writer`]), and this thread writes only what they could not.
+//! ([`super::writer`]), and this thread writes only what no reply waits for, and retries failures.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -94,10 +94,8 @@ impl AofSyncer {
             let is_written = self.write();
             if !self.is_fsync_always() {
                 self.set_blocking(false);
-                // Replies may be waiting for a write that their worker left to this thread.
-                let server = &self.server;
-                server
-                    .post_to(server.engine.durable_offset.take_waiters(), || Message::LogAdvanced);
+                // A redirection may be waiting for bytes that no worker has logged.
+                super::hold::wake_clients(&self.server);
             }
             if let Err(error) = self.add_guard() {
                 tracing::debug!("Could not add a guard to the AOF, will retry: {error}");
@@ -246,7 +244,9 @@ impl AofSyncer {
         let started = Instant::now();
         let waiting = server.engine.durable_offset.waiting_clients();
         let written = aof.written_offset();
-        let Some(unsynced) = self.with_writer(|writer| writer.start_sync()) else { return written };
+        let Some(unsynced) = self.with_writer(|writer| writer.start_sync(&server)) else {
+            return written;
+        };
         let written = unsynced.written_offset;
         let result = unsynced.files.iter().try_for_each(|file| file.sync_data());
         let is_synced = result.is_ok();

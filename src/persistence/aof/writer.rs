@@ -2,19 +2,19 @@
 //!
 //! Unless `appendfsync` is `always`, a worker writes its own changes before it replies, as Valkey
 //! does. A process crash therefore loses no acknowledged write, although a machine crash can. The
-//! first worker to lock the writer writes for all of them. A worker that finds it locked retries
-//! briefly, then holds its replies and leaves the write to the syncer thread ([`super::syncer`]).
+//! first worker to lock the writer writes for all of them. If the writer stays locked, or the write
+//! may block, a worker holds the replies to writes and leaves the write to [`run_write_thread`].
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_base::sys::{error_text, unix_ms};
+use tsubame_base::sys::{error_text, monotonic_ms, unix_ms};
 use tsubame_config::AppendFsync;
 use tsubame_storage::aof::reader::own_bytes_header;
 use tsubame_storage::oplog::{Reader, write_command};
@@ -33,6 +33,26 @@ const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// The operation log is trimmed each time this many bytes have been written.
 const TRIM_BYTES: u64 = 1 << 20;
 
+/// After a write that took this long, the workers do not write for [`SLOW_DISK_PERIOD`].
+const SLOW_WRITE_MS: u64 = 50;
+const SLOW_DISK_PERIOD: Duration = Duration::from_secs(10);
+
+/// Writes the log for the workers, once for each request, until the AOF is turned off. The syncer
+/// cannot do that, because writers would then wait for every fsync.
+pub(super) fn run_write_thread(server: &Server, requests: Receiver<()>) {
+    let aof = &Persistence::of(server).aof;
+    for () in requests {
+        aof.writing_since_ms.store(monotonic_ms(), Ordering::Relaxed);
+        let is_written = aof.writer.lock().as_mut().is_none_or(|it| it.write_pending(server));
+        aof.writing_since_ms.store(0, Ordering::Relaxed);
+        if !is_written {
+            // The syncer retries.
+            aof.wake();
+        }
+        super::hold::wake_clients(server);
+    }
+}
+
 /// Copies the operation log to the current incremental file.
 #[derive(Debug)]
 pub(super) struct AofWriter {
@@ -47,6 +67,9 @@ pub(super) struct AofWriter {
     trimmed_offset: u64,
     /// Scheduled events, with the log offsets at which they apply.
     events: VecDeque<(u64, Event)>,
+    /// New events. Workers send them, because the writer may be locked for a slow write.
+    pub(super) event_sender: Sender<(u64, Event)>,
+    event_receiver: Receiver<(u64, Event)>,
     /// The replication ID, if other servers know it.
     repl_id: Option<ReplId>,
     /// The incremental file to switch to at the next snapshot point.
@@ -58,6 +81,10 @@ pub(super) struct AofWriter {
     write_failed: bool,
     pub(super) sync_failed: bool,
     error_logged_at: Option<Instant>,
+    /// An fsync is running. Some file systems block writes to the file meanwhile.
+    is_syncing: bool,
+    /// The end of the last slow write, until [`SLOW_DISK_PERIOD`] has passed.
+    slow_write_at: Option<Instant>,
 }
 
 /// The data that one fsync covers.
@@ -84,7 +111,7 @@ fn log_annotation(id: ReplId, offset: u64) -> SharedBytes {
 
 /// An action that the writer performs when it reaches a log offset.
 #[derive(Debug, Clone, Copy)]
-enum Event {
+pub(super) enum Event {
     /// Switches to the next incremental file. On a replica, holds the database to select, because
     /// the primary's stream does not repeat SELECT.
     NextFile(Option<u16>),
@@ -110,6 +137,7 @@ impl AofWriter {
         let mut file = Appender::new(Arc::new(file), len);
         db.into_iter().for_each(|db| file.push(select_command(db)));
         repl_id.into_iter().for_each(|repl_id| file.push(log_annotation(repl_id, offset)));
+        let (event_sender, event_receiver) = channel();
         Self {
             log,
             file,
@@ -118,6 +146,8 @@ impl AofWriter {
             written_offset: offset,
             trimmed_offset: offset,
             events: VecDeque::new(),
+            event_sender,
+            event_receiver,
             repl_id,
             next_file: None,
             closed_files: Vec::new(),
@@ -125,6 +155,8 @@ impl AofWriter {
             write_failed: false,
             sync_failed: false,
             error_logged_at: None,
+            is_syncing: false,
+            slow_write_at: None,
         }
     }
 
@@ -156,29 +188,12 @@ impl AofWriter {
         self.next_file.is_none()
     }
 
-    /// Switches to the next incremental file at `offset`. The caller holds the global barrier.
-    pub(super) fn rotate_at(&mut self, offset: u64, db: Option<u16>) {
-        self.events.push_back((offset, Event::NextFile(db)));
-    }
-
-    /// Changes the replication ID at `offset`.
-    pub(super) fn set_repl_id_at(&mut self, offset: u64, repl_id: ReplId) {
-        self.events.push_back((offset, Event::ReplId(repl_id)));
-    }
-
-    /// Leaves a range of the log out of the file.
-    pub(super) fn omit(&mut self, range: Range<u64>) {
-        self.events.push_back((range.start, Event::Omit(range.end)));
-    }
-
-    pub(super) fn set_replay_time_at(&mut self, offset: u64, time_ms: u64) {
-        self.events.push_back((offset, Event::ReplayTime(time_ms)));
-    }
-
     /// Writes everything logged so far. Returns `false` on a write error.
     pub(super) fn write_pending(&mut self, server: &Server) -> bool {
         // Read all of it, so that the data ends at a transaction boundary.
         self.pending.extend(self.log.read(usize::MAX));
+        // An event is sent before the log grows past its offset, so this must come second.
+        self.events.extend(self.event_receiver.try_iter());
         loop {
             let event = self.events.front().copied();
             let limit = event.map_or(u64::MAX, |(offset, _)| offset);
@@ -223,7 +238,7 @@ impl AofWriter {
             // Trimming preserves the replication backlog, if there is one.
             server.trim_log();
         }
-        self.publish_sizes(server);
+        self.publish_state(server);
         true
     }
 
@@ -273,6 +288,10 @@ impl AofWriter {
         let started = Instant::now();
         let result = self.file.write();
         let millis = started.elapsed().as_millis() as u64;
+        self.slow_write_at = match millis {
+            SLOW_WRITE_MS.. => Some(Instant::now()),
+            _ => self.slow_write_at.filter(|at| started - *at < SLOW_DISK_PERIOD),
+        };
         if millis > 0 {
             server.diagnostics.record_latency(&server.config, "aof-write", millis, unix_ms());
         }
@@ -336,10 +355,12 @@ impl AofWriter {
     }
 
     /// Returns the files to fsync, or `None` if everything has been fsynced.
-    pub(super) fn start_sync(&mut self) -> Option<PendingSync> {
+    pub(super) fn start_sync(&mut self, server: &Server) -> Option<PendingSync> {
         if !self.has_unsynced() {
             return None;
         }
+        self.is_syncing = true;
+        self.publish_state(server);
         let mut files = std::mem::take(&mut self.closed_files);
         files.push(self.file.file().clone());
         Some(PendingSync { files, len: self.file.len(), written_offset: self.written_offset })
@@ -362,15 +383,17 @@ impl AofWriter {
             drop(file);
             self.file.set_synced_len(unsynced.len);
         }
+        self.is_syncing = false;
         if !is_synced {
             self.closed_files.append(&mut unsynced.files);
         }
-        self.publish_sizes(server);
+        self.publish_state(server);
     }
 
-    /// Publishes the file sizes for INFO.
-    fn publish_sizes(&self, server: &Server) {
+    /// Publishes what other threads read without locking the writer.
+    fn publish_state(&self, server: &Server) {
         let aof = &Persistence::of(server).aof;
+        aof.may_block.store(self.is_syncing || self.slow_write_at.is_some(), Ordering::Relaxed);
         aof.incr_bytes.store(self.file.len(), Ordering::Relaxed);
         aof.synced_bytes.store(self.file.synced_len(), Ordering::Relaxed);
         aof.queued_bytes.store(self.file.queued_bytes() as u64, Ordering::Relaxed);
