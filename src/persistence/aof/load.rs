@@ -5,7 +5,7 @@
 //! partitioned by shard, and each worker replays its partition in order, one batch at a time. A
 //! batch that contains any other command runs on one worker, after all earlier batches and before
 //! all later ones. Transactions need no isolation because no client is served, but an incomplete
-//! one is discarded.
+//! one is discarded. A transaction that exceeds a batch is read twice: first to find its end.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
@@ -44,10 +44,13 @@ use crate::session::{ClientFlags, ClientInfo, ConnId, Message};
 
 /// A batch is dispatched when it reaches either of these limits.
 const BATCH_COMMANDS: usize = 16 * 1024;
-const BATCH_BYTES: u64 = 32 << 20;
+const BATCH_BYTES: u64 = 2 << 20;
 
-/// With tiered storage, a batch also takes at most 1/N of `maxmemory`. Two batches are in memory.
-const TIERED_BATCH_DIVISOR: u64 = 32;
+/// A batch also takes at most 1/N of `maxmemory`. Two batches are in memory.
+const BATCH_MAXMEMORY_DIVISOR: u64 = 32;
+
+/// A full batch has this many blocks. It can exceed its limit by one.
+const BATCH_BLOCKS: u64 = 8;
 
 /// The minimum run of single-key commands that is worth replaying in parallel.
 const PARALLEL_COMMANDS_MIN: usize = 1024;
@@ -289,9 +292,9 @@ impl FileLoader<'_> {
         }
         let result = source.seek(SeekFrom::Start(offset));
         result.map_err(|error| AofError::Read { file: file(), error })?;
-        let mut replayer = Replayer::new(self.server, self.name);
+        let mut replayer = Replayer::new(self.server, self.path, self.name);
         let commands = CommandReader::new(source, offset, Vec::new());
-        let block_bytes = replayer.batch_bytes_max() as usize;
+        let block_bytes = (replayer.batch_bytes_max() / BATCH_BLOCKS) as usize;
         let result = replayer.replay(commands.with_block_bytes_max(block_bytes));
         *self.server.status.replay_time_ms.lock() = None;
         let lost = std::mem::take(&mut replayer.lost);
@@ -446,6 +449,7 @@ impl LostWrites {
 /// Reads the commands of one file and distributes them to the workers.
 struct Replayer<'a> {
     server: &'a Server,
+    path: &'a Path,
     /// The file name.
     name: &'a str,
     db: u16,
@@ -459,6 +463,8 @@ struct Replayer<'a> {
     /// The start of the open transaction: file offset, index in `pending`, and replication
     /// position.
     multi: Option<(u64, usize, LogPosition)>,
+    /// The file is known to contain the end of that transaction.
+    is_multi_complete: bool,
     /// The messages of that transaction for the outboxes of change feeds.
     feed_messages: Vec<Vec<u8>>,
     /// The current replication position, if the file has `#LOG` annotations.
@@ -475,7 +481,7 @@ struct Replayer<'a> {
 }
 
 impl<'a> Replayer<'a> {
-    fn new(server: &'a Server, name: &'a str) -> Self {
+    fn new(server: &'a Server, path: &'a Path, name: &'a str) -> Self {
         let (done, completions) = channel();
         let (blocks, pending) = (Vec::new(), Vec::new());
         let (since_multi_key, multi) = (None, None);
@@ -483,6 +489,7 @@ impl<'a> Replayer<'a> {
         let (db, bytes, running) = (0, 0, 0);
         Self {
             server,
+            path,
             name,
             db,
             blocks,
@@ -490,6 +497,7 @@ impl<'a> Replayer<'a> {
             pending,
             since_multi_key,
             multi,
+            is_multi_complete: false,
             feed_messages: Vec::new(),
             log,
             first_offset: None,
@@ -533,17 +541,43 @@ impl<'a> Replayer<'a> {
 
     fn batch_bytes_max(&self) -> u64 {
         match self.server.config.maxmemory.get() {
-            max @ 1.. if self.server.engine.store.is_tiered() => {
-                (max / TIERED_BATCH_DIVISOR).clamp(1, BATCH_BYTES)
-            }
-            _ => BATCH_BYTES,
+            0 => BATCH_BYTES,
+            max => (max / BATCH_MAXMEMORY_DIVISOR).clamp(1, BATCH_BYTES),
         }
     }
 
-    fn add(&mut self, block: Arc<Block>) -> Result<(), FileError> {
-        if self.multi.is_none() && self.bytes >= self.batch_bytes_max() {
-            self.dispatch_batch()?;
+    /// Returns `false` inside a transaction, if the file may end before its EXEC.
+    fn may_dispatch(&self) -> bool {
+        self.multi.is_none() || self.is_multi_complete
+    }
+
+    fn dispatch_if_full(&mut self) -> Result<(), FileError> {
+        let is_full = self.pending.len() >= BATCH_COMMANDS || self.bytes >= self.batch_bytes_max();
+        if is_full && self.may_dispatch() { self.dispatch_batch() } else { Ok(()) }
+    }
+
+    /// Reads ahead from the file offset `from`. Fails unless the open transaction ends.
+    fn find_end_of_multi(&self, from: u64) -> Result<(), ReadError> {
+        let mut file = File::open(self.path)?;
+        file.seek(SeekFrom::Start(from))?;
+        let mut commands = CommandReader::new(file, from, Vec::new());
+        let is_end = |record: &Record| matches!(record.kind, RecordKind::Exec | RecordKind::Multi);
+        while let Some(block) = commands.next_block()? {
+            if block.records.iter().any(is_end) {
+                return Ok(());
+            }
         }
+        Err(ReadError::Truncated { at: from })
+    }
+
+    fn add(&mut self, block: Arc<Block>) -> Result<(), FileError> {
+        if !self.may_dispatch()
+            && self.multi.is_some_and(|(at, ..)| block.offset - at > self.batch_bytes_max())
+        {
+            self.find_end_of_multi(block.offset).map_err(FileError::Read)?;
+            self.is_multi_complete = true;
+        }
+        self.dispatch_if_full()?;
         self.bytes += block.end() - block.offset;
         self.blocks.push(block.clone());
         for record in block.records.iter().copied() {
@@ -564,6 +598,8 @@ impl<'a> Replayer<'a> {
                     self.log.db = self.db;
                 }
                 RecordKind::Multi => {
+                    self.dispatch_if_full()?;
+                    self.is_multi_complete = false;
                     self.multi = Some((block.start_of(record), self.pending.len(), log));
                 }
                 RecordKind::Exec => self.multi = None,
@@ -616,9 +652,7 @@ impl<'a> Replayer<'a> {
 
     /// Adds a record from the last block to the batch.
     fn push(&mut self, action: Action, record: Record) -> Result<(), FileError> {
-        // A transaction is dispatched only when it is complete, since the file may end before its
-        // EXEC.
-        let may_dispatch = self.multi.is_none();
+        let may_dispatch = self.may_dispatch();
         if action.shard().is_none() {
             if may_dispatch
                 && self.since_multi_key.is_none()

@@ -126,12 +126,7 @@ fn script_modifies_a_long_string_without_copying_it() {
     let server = Server::start(&["--threads", "2"]);
     let client = &mut server.client();
     assert_replies(client, &[(&format!("SETRANGE k {} x", 64 * MIB), ":67108865")]);
-    let status = format!("/proc/{}/status", info(client, "server", "process_id"));
-    let peak_kib = || -> usize {
-        let status = std::fs::read_to_string(&status).expect("the server should be running");
-        let mut args = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
-        args.nth(1).and_then(|kib| kib.parse().ok()).expect("a number")
-    };
+    let peak_kib = || server.peak_rss() / 1024;
     let before = peak_kib();
     let script = "redis.call('EXPIRE', 'k', 900) redis.call('SETBIT', 'k', 5, 1) redis.call('SETRANGE', 'k', 9, 'x') \
         redis.call('BITFIELD', 'k', 'SET', 'u8', 0, 1, 'SET', 'u8', 500000000, 1) \

@@ -69,6 +69,32 @@ impl Drop for AofDir {
     }
 }
 
+/// A batch used to end only at a command outside a transaction, so it could hold the whole file.
+#[test]
+fn replay_of_transactions_takes_less_memory_than_the_file() {
+    const ROUNDS: usize = 16_000;
+    let [multi, exec] = ["MULTI", "EXEC"].map(encode_command);
+    let writes = encode_command("INCR n") + &encode_command(&format!("SET a {:02000}", 0));
+    let load = |content: &str| {
+        let dir = AofDir::new();
+        dir.write_increments(&[content]);
+        let server = dir.start(&["--threads", "2", "--huge-pages", "no", "--maxmemory", "32mb"]);
+        (call(&mut server.client(), "INCRBY n 0"), server.peak_rss())
+    };
+    let (_, idle_bytes) = load(&writes);
+    let all = writes.repeat(ROUNDS);
+    for (name, content, count) in [
+        ("short transactions", format!("{multi}{writes}{exec}").repeat(ROUNDS), ROUNDS),
+        ("one transaction", format!("{multi}{all}{exec}{multi}{writes}"), ROUNDS),
+        ("an incomplete transaction", format!("{writes}{multi}{all}"), 1),
+    ] {
+        let (reply, peak_bytes) = load(&content);
+        assert_eq!(reply, format!(":{count}"), "{name}");
+        let growth = peak_bytes.saturating_sub(idle_bytes);
+        assert!(growth < content.len() as u64 / 2, "{name}: {growth} bytes");
+    }
+}
+
 /// Encodes a command as it appears in the AOF.
 fn encode_command(line: &str) -> String {
     let mut request = Vec::new();

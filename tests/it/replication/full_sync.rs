@@ -307,12 +307,6 @@ fn large_snapshot(prefix: &str) -> Vec<u8> {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_second_synchronization_does_not_hold_both_data_sets() {
-    let peak_kb = |server: &Server| -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid()));
-        let status = status.expect("the server runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
-        line.trim().trim_end_matches(" kB").parse().expect("a number")
-    };
     let replica = start("");
     let primary = FakePrimary::for_replica(&replica);
     let [first, second] = ["a", "b"].map(|prefix| {
@@ -320,7 +314,7 @@ fn a_second_synchronization_does_not_hold_both_data_sets() {
         let _link = primary.send(snapshot.len(), &snapshot);
         let probe = format!("STRLEN {prefix}0");
         wait_until("the snapshot is loaded", || call(&mut replica.client(), &probe) == ":63648");
-        peak_kb(&replica)
+        replica.peak_rss() / 1024
     });
     assert!(second * 10 <= first * 12, "{first} kB, then {second} kB");
 }

@@ -209,6 +209,14 @@ impl Server {
         self.child.id()
     }
 
+    /// Returns the highest resident memory that the process has had, in bytes.
+    pub(crate) fn peak_rss(&self) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()));
+        let status = status.expect("the server is running");
+        let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
+        words.nth(1).and_then(|kb| kb.parse::<u64>().ok()).expect("a peak") * 1024
+    }
+
     /// Returns the commands appended to the operation log since the previous call, as a replica
     /// would receive them. The first call starts the logging.
     pub(crate) fn take_oplog(&self) -> Vec<Request> {
