@@ -17,6 +17,7 @@ use tsubame_consensus::Ack;
 use tsubame_storage::keyspace::may_have_member_ttls;
 use tsubame_storage::oplog::Reader;
 use tsubame_storage::rdb::Format;
+use tsubame_transport::log_protocol_error;
 use tsubame_transport::stream::Stream;
 
 use super::direct_feed::{DirectFeed, FeedClosed, FeedRegistration};
@@ -35,6 +36,9 @@ use crate::session::Message;
 
 /// The number of log bytes that are read per iteration.
 const SEND_CHUNK_BYTES: usize = 256 * 1024;
+
+/// The maximum length of a message from a replica.
+const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
 /// The interval between the newlines sent to a replica that is waiting for a snapshot.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -184,7 +188,8 @@ impl ReplicaFeed {
         mut read_half: impl AsyncRead + Unpin,
         acked: &Notify,
     ) -> io::Result<()> {
-        let limits = RequestLimits { bulk_bytes_max: 64 * 1024, authenticated: false };
+        let limits =
+            RequestLimits { bulk_bytes_max: MESSAGE_BYTES_MAX as i64, authenticated: true };
         let mut bytes = Vec::new();
         loop {
             if read_half.read_buf(&mut bytes).await? == 0 {
@@ -199,11 +204,20 @@ impl ReplicaFeed {
                 match parse_request(&mut bytes, &mut at, &mut spans, limits, &mut None) {
                     Ok(ParseStatus::Request) => self.handle_ack(&Args::new(&bytes, &spans), acked),
                     Ok(ParseStatus::Incomplete) => break,
-                    Err(error) => return Err(io::Error::other(error)),
+                    Err(error) => return Err(self.protocol_error(error)),
                 }
             }
             bytes.drain(..at);
+            if bytes.len() > MESSAGE_BYTES_MAX {
+                return Err(self.protocol_error("a message is too long"));
+            }
         }
+    }
+
+    fn protocol_error(&self, cause: impl std::fmt::Display) -> io::Error {
+        let Replica { ip, port, .. } = &*self.replica;
+        log_protocol_error(format_args!("replica {ip}:{port}"), cause);
+        io::ErrorKind::InvalidData.into()
     }
 
     /// Handles REPLCONF ACK with the applied offset, and its FACK option with the fsynced offset.

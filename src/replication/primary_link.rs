@@ -9,6 +9,7 @@ use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tsubame_config::{UnsupportedCommand, VALKEY_VERSION};
+use tsubame_transport::log_protocol_error;
 use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
 
 use super::apply::Applier;
@@ -133,7 +134,7 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
         match error {
             LinkError::InvalidStream(_) => {
                 // The corruption may also have affected earlier commands, so do a full sync.
-                tracing::warn!("Closing the connection with the primary: {error}");
+                log_protocol_error(format_args!("primary {host}:{port}"), &error);
                 link.needs_full_sync = true;
             }
             LinkError::Settings(_) => {

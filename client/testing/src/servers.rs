@@ -74,7 +74,7 @@ impl Server {
             let config = format!(
                 "port {port}\nbind 127.0.0.1\nunixsocket {socket}\ndir {dir}\naclfile {dir}/users.acl\n\
                  save \"\"\ndaemonize no\ncluster-enabled {cluster}\ncluster-node-timeout 2000\n\
-                 repl-diskless-sync-delay 0\n",
+                 repl-diskless-sync-delay 0\nlogfile server.log\n",
                 socket = dir.join("socket").display(),
                 dir = dir.display(),
             );
@@ -124,7 +124,10 @@ impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+        let log = std::fs::read_to_string(self.dir.join("server.log")).unwrap_or_default();
         let _ = std::fs::remove_dir_all(&self.dir);
+        let error = log.lines().find(|line| line.contains("Protocol error on the link"));
+        assert!(error.is_none() || std::thread::panicking(), "{error:?}");
     }
 }
 

@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 use tsubame_cluster::bus::BusHost;
 use tsubame_cluster::{ClusterHandle, NodeId};
+use tsubame_transport::log_protocol_error;
 
 use crate::ConsensusError;
 use crate::env::{RpcStream, probe_port};
@@ -87,11 +88,10 @@ impl Transport {
             if !is_allowed() {
                 break;
             }
-            let response =
-                match self.admit(serde_json::from_slice(&request)?, stream.is_authenticated()) {
-                    Ok(request) => timeout(IDLE_TIMEOUT, handle(request)).await?,
-                    Err(error) => encode(&Err::<(), _>(error)),
-                };
+            let response = match self.admit(parse(&request)?, stream.is_authenticated()) {
+                Ok(request) => timeout(IDLE_TIMEOUT, handle(request)).await?,
+                Err(error) => encode(&Err::<(), _>(error)),
+            };
             timeout(IDLE_TIMEOUT, stream.send(&response)).await??;
         }
         Ok(())
@@ -186,5 +186,13 @@ pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
 
 pub(crate) fn decode<T: DeserializeOwned>(response: &[u8]) -> Result<T, ConsensusError> {
     let invalid = |error| ConsensusError::Refused(format!("Invalid response from a node: {error}"));
-    serde_json::from_slice(response).map_err(invalid)?
+    parse(response).map_err(invalid)?
+}
+
+fn parse<T: DeserializeOwned>(message: &[u8]) -> serde_json::Result<T> {
+    // The text of the error can quote the message, which may contain credentials.
+    serde_json::from_slice(message).inspect_err(|error| {
+        let cause = format_args!("invalid consensus message at byte {}", error.column());
+        log_protocol_error("a cluster node", cause);
+    })
 }

@@ -802,7 +802,7 @@ fn buffer_bytes_min(server: &Server) -> u64 {
 /// Consumes the complete commands of the target, and returns the last request among them.
 fn parse_requests(decoder: &mut LogDecoder) -> Result<Option<TargetRequest>, ExportError> {
     let mut request = None;
-    while let Some(record) = decoder.decode().map_err(io::Error::other)? {
+    while let Some(record) = decoder.decode().map_err(super::protocol_error)? {
         let args = decoder.args(record);
         match record.kind {
             RecordKind::SyncSlots if args.is(2, "request-pause") => {
@@ -816,7 +816,7 @@ fn parse_requests(decoder: &mut LogDecoder) -> Result<Option<TargetRequest>, Exp
     }
     decoder.discard();
     if decoder.bytes().len() > REQUEST_BYTES_MAX {
-        return Err(io::Error::other("a command of the target is too long").into());
+        return Err(super::protocol_error("a command of the target is too long").into());
     }
     Ok(request)
 }

@@ -438,7 +438,7 @@ impl Import {
             while control.is_none()
                 && decoder.records().len() < BATCH_COMMANDS
                 && decoder.decoded_len() < BATCH_BYTES
-                && let Some(record) = decoder.decode().map_err(io::Error::other)?
+                && let Some(record) = decoder.decode().map_err(super::protocol_error)?
             {
                 if record.kind == RecordKind::SyncSlots {
                     let args = decoder.args(record);
@@ -601,7 +601,10 @@ impl Import {
             ("failover-granted", MigrationState::FailoverRequested) => {
                 self.granted_at = Some(Instant::now())
             }
-            _ => return Err(ImportError::UnexpectedMessage),
+            _ => {
+                super::protocol_error(format_args!("unexpected message in the state {state:?}"));
+                return Err(ImportError::UnexpectedMessage);
+            }
         }
         Ok(None)
     }

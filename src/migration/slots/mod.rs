@@ -68,3 +68,9 @@ fn syncslots_command(subcommand: &str) -> Vec<u8> {
     tsubame_storage::oplog::write_command(&mut out, args.iter().map(|arg| arg.as_bytes()));
     out
 }
+
+/// Logs and returns the error for input that the other node of a migration must not have sent.
+fn protocol_error(cause: impl std::fmt::Display) -> std::io::Error {
+    tsubame_transport::log_protocol_error("the other node of a slot migration", &cause);
+    std::io::Error::other(cause.to_string())
+}

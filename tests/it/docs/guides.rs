@@ -14,7 +14,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::support::{free_port, free_ports, program, valkey};
+use crate::support::{assert_no_protocol_error, free_port, free_ports, program, valkey};
 
 /// Shell functions that are defined before the first command of a guide.
 const PRELUDE: &str = r#"
@@ -174,6 +174,7 @@ fn check_guide(name: &str) {
     let mut output = String::new();
     let _ = std::io::Read::read_to_string(&mut session.stdout.expect("a pipe"), &mut output);
     assert!(status.success(), "{name}: {output}");
+    assert_no_protocol_error(&std::fs::read_to_string(dir.join("servers.log")).unwrap_or_default());
     let _ = std::fs::remove_dir_all(dir);
 }
 

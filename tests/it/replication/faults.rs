@@ -11,7 +11,7 @@ use crate::memory::limits::is_closed;
 use crate::replication::links::{
     OPTIONS, assert_same_data, fill, info, replicaof, start, wait_for,
 };
-use crate::support::{Reply, Server, wait_until};
+use crate::support::{Client, Reply, Server, wait_until};
 
 /// Starts a primary and a synchronized replica, each with its own extra options.
 fn start_pair(primary: &[&str], replica: &[&str]) -> [Server; 2] {
@@ -430,4 +430,35 @@ fn killed_link_closes_immediately() {
         let was_sent = received.windows(key.len()).any(|part| part == key.as_bytes());
         assert!(!was_sent, "round {round}: {}", String::from_utf8_lossy(&received));
     }
+}
+
+/// Returns the connection of a replica that has received its snapshot, or is about to.
+fn connect_as_replica(primary: &Server) -> Client {
+    let mut link = primary.client();
+    link.send(&["PSYNC", "?", "-1"]).expect("the primary is running");
+    wait_until("the replica is online", || replica_line(primary).contains("state=online"));
+    link
+}
+
+fn replica_line(primary: &Server) -> String {
+    crate::support::commands::info(&mut primary.client(), "replication", "slave0")
+}
+
+#[test]
+fn acknowledgement_may_have_all_its_options() {
+    let primary = Server::start(&[]);
+    let mut link = connect_as_replica(&primary);
+    let words = Vec::from_iter("REPLCONF ACK 777 FACK 777 INDEXING 1 COMMIT 777 1 1".split(' '));
+    link.send(&words).expect("the link is up");
+    wait_until("the offset is recorded", || replica_line(&primary).contains("offset=777,"));
+}
+
+#[test]
+#[should_panic = "logged a protocol error"]
+fn endless_message_of_a_replica_ends_its_link_and_fails_the_test() {
+    let primary = Server::start(&[]);
+    let mut link = connect_as_replica(&primary);
+    // The primary may close the link before all of it is sent.
+    _ = link.send_raw(format!("*100000\r\n{}", "$1\r\na\r\n".repeat(20_000)).as_bytes());
+    wait_until("the link is closed", || replica_line(&primary).is_empty());
 }

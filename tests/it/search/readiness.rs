@@ -3,6 +3,7 @@
 use super::cluster::form;
 use super::{CREATE, fill, is_scanning, run, start};
 use crate::admin::http::AdminServer;
+use crate::group::Group;
 use crate::support::commands::{call, info};
 use crate::support::{Client, Server, valkey, wait_until};
 
@@ -52,6 +53,18 @@ fn cluster_failover_waits_for_the_indexes_of_the_replica() {
     wait_until("the link is up", || call(replica, "INFO").contains("master_link_status:up"));
     cluster.wait_for_reply(1, "CLUSTER FAILOVER", "+OK");
     assert_promoted_with_indexes(replica);
+}
+
+/// The acknowledgement of such a replica has 11 words, which the primary used to reject.
+#[test]
+#[ignore = "slow"]
+fn member_with_an_aof_keeps_its_link_while_it_builds_indexes() {
+    let mut group = Group::start("--appendonly yes --cluster-node-timeout 10000");
+    define(&mut group.nodes[0].client());
+    group.nodes[1].kill();
+    group.start_again(1);
+    assert_eq!(group.call(0, "SET a 1"), "+OK");
+    group.wait_until_in_sync();
 }
 
 #[test]

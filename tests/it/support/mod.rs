@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use tsubame_transport::PROTOCOL_ERROR_PREFIX;
 
 /// Timeout that ends a test that hangs. It is long so that no test fails on a loaded machine.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,6 +31,21 @@ const LOG_TAIL_LINES: usize = 100;
 thread_local! {
     /// How long this test waits for a reply, a condition or the start of a server.
     pub(crate) static TIMEOUT: Cell<Duration> = const { Cell::new(TEST_TIMEOUT) };
+    static ALLOWS_PROTOCOL_ERRORS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Declares that this test sends invalid data on a link between servers. Any other test fails if
+/// one of its servers logs a protocol error.
+pub(crate) fn allow_protocol_errors() {
+    ALLOWS_PROTOCOL_ERRORS.set(true);
+}
+
+/// Fails the test if a server's `log` has a protocol error that the test has not allowed.
+pub(crate) fn assert_no_protocol_error(log: &str) {
+    if !std::thread::panicking() && !ALLOWS_PROTOCOL_ERRORS.get() {
+        let error = log.lines().find(|line| line.contains(PROTOCOL_ERROR_PREFIX));
+        assert_eq!(error, None, "a server logged a protocol error");
+    }
 }
 
 /// The options that move every value to tiered storage after every command.
@@ -239,8 +255,9 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
+        let log = std::fs::read(self.dir.join("server.log")).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
         if std::thread::panicking() {
-            let log = std::fs::read_to_string(self.dir.join("server.log")).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
             eprintln!("Last log lines of the server on port {}:\n{tail}", self.port);
@@ -249,6 +266,7 @@ impl Drop for Server {
         let _ = self.child.kill();
         let _ = self.child.wait();
         let _ = std::fs::remove_dir_all(&self.dir);
+        assert_no_protocol_error(&log);
     }
 }
 

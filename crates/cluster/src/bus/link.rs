@@ -11,6 +11,7 @@ use tokio::net::TcpSocket;
 use tokio::sync::mpsc::{Sender, UnboundedReceiver};
 use tokio::time::timeout;
 use tsubame_base::sys::os::limit_unsent_bytes;
+use tsubame_transport::log_protocol_error;
 use tsubame_transport::stream::Stream;
 use tsubame_transport::tls::TlsContext;
 
@@ -250,8 +251,8 @@ pub(super) async fn serve(
             (LinkError::Closed | LinkError::Unauthenticated, _) => {
                 tracing::debug!(?link, "Cluster link closed: {error}");
             }
-            (_, Some(peer)) => tracing::warn!("{error} (from {peer}); closing the link"),
-            (_, None) => tracing::warn!("{error}; closing the link"),
+            (_, Some(peer)) => log_protocol_error(peer, &error),
+            (_, None) => log_protocol_error("an unknown address", &error),
         }
     } else {
         let _ = events.send(Event::Rpc(Box::new(RpcStream { reader, writer, forbidden }))).await;
@@ -286,7 +287,7 @@ async fn read_message(
                 return Err(error.into());
             }
             // A known node may run a newer version with messages that this one cannot decode.
-            tracing::warn!(?link, "Invalid message received on the Cluster bus: {error}");
+            log_protocol_error("a cluster node", LinkError::Decode(error));
             Ok((len, None))
         }
     }

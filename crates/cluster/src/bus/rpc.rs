@@ -73,7 +73,9 @@ impl RpcStream {
             self.reader.fill(&mut bytes, 4).await.map_err(io::Error::other)?;
             let len = bytes.drain(..).fold(0, |len, byte| len << 8 | usize::from(byte));
             if len > bytes_max {
-                return Err(io::Error::other(format!("a frame of {len} bytes is too long")));
+                let cause = format!("a frame of {len} bytes is too long");
+                tsubame_transport::log_protocol_error("a cluster node", &cause);
+                return Err(io::Error::other(cause));
             }
             self.reader.fill(&mut bytes, len).await.map_err(io::Error::other)?;
             Ok(bytes)

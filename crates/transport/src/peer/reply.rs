@@ -93,7 +93,11 @@ impl<S: AsyncRead + Unpin> PeerConnection<S> {
             // The buffer must not keep the allocation of a long reply.
             self.input = BytesMut::from(&self.input[..]);
         }
-        decode(&frame).ok_or_else(|| unexpected(&frame))
+        let reply = decode(&frame).ok_or_else(|| unexpected(&frame))?;
+        if reply.is_error("ERR Protocol error") {
+            crate::log_protocol_error("another server", format_args!("it replied {reply}"));
+        }
+        Ok(reply)
     }
 
     /// Reads the next reply, and returns the elements of its nested arrays in order, each with its
@@ -157,9 +161,12 @@ pub(super) fn bulk_len(line: &[u8]) -> Option<u64> {
     parse_i64(line.strip_prefix(b"$")?.strip_suffix(b"\r\n")?)?.try_into().ok()
 }
 
+/// Logs and returns the error for bytes that are not a valid reply.
 pub(super) fn unexpected(bytes: &[u8]) -> PeerError {
     let preview = bytes[..bytes.len().min(PREVIEW_BYTES)].trim_ascii_end();
-    PeerError::Unexpected(preview.escape_ascii().to_string())
+    let error = PeerError::Unexpected(preview.escape_ascii().to_string());
+    crate::log_protocol_error("another server", &error);
+    error
 }
 
 /// Returns `None` unless `frame` is exactly one reply.
