@@ -11,7 +11,7 @@ Each directory in `clients/` is a program that uses a client's published package
 Transcripts are deterministic (the programs sort unordered replies and mask IDs), so those of the two servers
 must match line by line. The last line is {"step": "done"}.
 
-usage: run.py --candidate SERVER --reference SERVER [--only NAME[,NAME]] [--mode MODE]
+usage: run.py --candidate SERVER --reference SERVER [--only NAME[,NAME]] [--mode MODE ...]
        run.py --install-only [--only NAME[,NAME]]
 """
 
@@ -355,7 +355,7 @@ def main() -> int:
     parser.add_argument("--reference", type=Path, help="the server to compare it with")
     parser.add_argument("--install-only", action="store_true", help="install the clients' packages and run nothing")
     parser.add_argument("--only", default="", help="comma-separated client names")
-    parser.add_argument("--mode", choices=ALL_MODES, help="run only this mode")
+    parser.add_argument("--mode", nargs="+", choices=ALL_MODES, help="run only these modes")
     parser.add_argument("--cache", type=Path, default=default_cache())
     options = parser.parse_args()
     redis_cli = topology.which("redis-cli")
@@ -365,7 +365,7 @@ def main() -> int:
         parser.error(f"no such client: {', '.join(sorted(unknown))}")
     if not options.install_only and not (options.candidate and options.reference):
         parser.error("--candidate and --reference are required")
-    modes = [options.mode] if options.mode else ALL_MODES
+    modes = options.mode or ALL_MODES
 
     results = Results()
     ready = install_all([client for client in CLIENTS if not wanted or client.name in wanted], options.cache, results)

@@ -26,11 +26,33 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: Swatinem/rust-cache@v2
       - run: scripts/test
 
-  all:
+  list-suites:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 5
+    outputs:
+      suites: ${{ steps.list.outputs.suites }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        shell: bash
+        run: |
+          suites=$(scripts/test --all --list | jq -Rnc '[inputs] - ["unit"]')
+          echo "suites=$suites" >>"$GITHUB_OUTPUT"
+
+  # One job for each other suite of `scripts/test --all`.
+  suite:
+    needs: list-suites
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: ${{ fromJSON(needs.list-suites.outputs.suites) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
     # The suites install Debian 12 packages, and the `packages` suite creates namespaces and mounts.
     container:
       image: docker.io/library/rust:1-bookworm
@@ -55,7 +77,12 @@ jobs:
           apt-get install -y --no-install-recommends \
             python3-pip python3-venv python3-dev default-jdk-headless maven systemd
           rustup component add clippy rustfmt
-      - run: scripts/test --all --strict
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.suite }}
+      - run: scripts/test --strict "$SUITE"
+        env:
+          SUITE: ${{ matrix.suite }}
 
   # The oldest supported Rust version, which is `rust-version` in Cargo.toml.
   minimum-rust:
