@@ -124,11 +124,17 @@ impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        let log = std::fs::read_to_string(self.dir.join("server.log")).unwrap_or_default();
-        let _ = std::fs::remove_dir_all(&self.dir);
-        let error = log.lines().find(|line| line.contains("Protocol error on the link"));
-        assert!(error.is_none() || std::thread::panicking(), "{error:?}");
+        remove_server_dir(&self.dir);
     }
+}
+
+/// Removes the directory of a server that has ended. Panics if its `server.log` reports a protocol
+/// error between servers.
+pub fn remove_server_dir(dir: &Path) {
+    let log = std::fs::read_to_string(dir.join("server.log")).unwrap_or_default();
+    let _ = std::fs::remove_dir_all(dir);
+    let error = log.lines().find(|line| line.contains("Protocol error on the link"));
+    assert!(error.is_none() || std::thread::panicking(), "{error:?}");
 }
 
 /// Returns a free port whose cluster bus port (10,000 higher) is also free. Both are below the

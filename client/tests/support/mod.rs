@@ -17,7 +17,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime};
 
 use tsubame_client::{Client, ClientBuilder, Slot};
-use tsubame_client_testing::servers::free_port;
+use tsubame_client_testing::servers::{free_port, remove_server_dir};
 
 /// A timeout that only a failing test reaches, even on a busy machine.
 pub const MAX_WAIT: Duration = Duration::from_secs(60);
@@ -246,7 +246,7 @@ fn reply_end(bytes: &[u8]) -> Option<usize> {
 impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
-        let _ = std::fs::remove_dir_all(&self.dir);
+        remove_server_dir(&self.dir);
     }
 }
 
