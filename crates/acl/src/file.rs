@@ -1,5 +1,5 @@
 //! Reads and writes the ACL file (`aclfile`). It has one user or role per line, as in the
-//! configuration file but without quoting.
+//! configuration file but without quoting. A line that starts with `#` is a comment.
 
 use std::io;
 use std::path::Path;
@@ -52,7 +52,7 @@ fn parse(content: &[u8], name: &str, context: RuleContext<'_>) -> Result<Vec<Use
         let line_number = index + 1;
         let tokens: Vec<&[u8]> = line.trim_ascii().split(|byte| *byte == b' ').collect();
         match tokens.as_slice() {
-            [b""] => {}
+            [b""] | [[b'#', ..], ..] => {}
             [b"user", user, ..] if !User::is_valid_name(user) => {
                 let user = String::from_utf8_lossy(user);
                 errors.push(format!(
@@ -141,7 +141,7 @@ mod tests {
             assert_eq!(read(content).unwrap_err(), format!("{errors} {UNCHANGED}"), "{content}");
         };
         check(
-            "# who\nuser bob on\nuser eve blah +nope ~* ~a\nuser bob off\nuser",
+            "who\nuser bob on\nuser eve blah +nope ~* ~a\nuser bob off\nuser",
             "FILE:1 should start with user keyword followed by the username. \
              FILE:3: Syntax error. \
              FILE:3: Error in applying operation '+nope': Unknown command or category name in ACL. \

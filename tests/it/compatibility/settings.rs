@@ -28,11 +28,11 @@ fn acl_file_determines_which_users_can_authenticate() {
     assert!(call(client, "AUTH eve x").starts_with("-WRONGPASS"));
     assert_replies(client, &[("AUTH bob x", "+OK"), ("AUTH pw", "+OK"), ("SET a 1", "+OK")]);
 
-    let off = file("b", "user default off\nuser bob on >x ~* &* +@all\n");
+    let off = file("b", "# Users\nuser default off\n\t#user bob off\nuser bob on >x ~* &* +@all\n");
     let server = Server::start(&["--aclfile", &off]);
     let client = &mut server.client();
     assert!(call(client, "GET a").starts_with("-NOAUTH"));
-    assert_replies(client, &[("AUTH bob x", "+OK"), ("GET a", "$-1")]);
+    assert_replies(client, &[("AUTH bob x", "+OK"), ("GET a", "$-1"), ("ACL LOAD", "+OK")]);
 
     // If the file does not define the default user, that user keeps the password from
     // `requirepass`.
