@@ -153,6 +153,7 @@ fn configure(
     is_command: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Startup, ExitCode> {
     let start_dir = std::env::current_dir().unwrap_or_default();
+    process::ignore_signals();
     let config = Arc::new(Config::default());
     logging::start(&config);
     crash::install_panic_hook(&config);

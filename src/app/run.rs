@@ -94,9 +94,10 @@ pub fn run_with(
     declared: &[UserDeclaration],
     on_start: impl FnOnce(&Arc<Server>),
 ) -> Result<Option<Duration>, RunError> {
+    let signals = shutdown::catch_signals()?;
     let Opened { server, mut polls, node, tier_jobs, checkpoint } = open(config, declared)?;
     hooks::register(&server);
-    shutdown::spawn_signal_thread(server.clone())?;
+    shutdown::spawn_signal_thread(server.clone(), signals)?;
     process::watch_oom_score_adj(&server.config, logging::is_replica);
     let open_before = limits::open_files();
     let first = EventLoop::new(0, server.clone(), polls.remove(0))?;

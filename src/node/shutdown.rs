@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use signal_hook::consts::{SIGALRM, SIGINT, SIGTERM, SIGXFSZ};
+use signal_hook::consts::{SIGALRM, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tsubame_base::sys::unix_ms;
 use tsubame_cluster::NodeId;
@@ -332,13 +332,14 @@ fn log_shutdown_failure() {
     tracing::warn!("Errors trying to shut down the server. Check the logs for more information.");
 }
 
+/// Catches the signals for [`spawn_signal_thread`]. They stay pending until that thread runs.
+pub fn catch_signals() -> io::Result<Signals> {
+    Signals::new([SIGTERM, SIGINT, SIGALRM])
+}
+
 /// Starts the thread that turns SIGTERM and SIGINT into shutdown requests. SIGINT during a shutdown
 /// exits immediately. SIGALRM logs the state of all threads.
-pub fn spawn_signal_thread(server: Arc<Server>) -> io::Result<()> {
-    let mut signals = Signals::new([SIGTERM, SIGINT, SIGALRM])?;
-    // Exceeding the file size limit must be a write error, like a full disk, and must not kill the
-    // process.
-    signal_hook::flag::register(SIGXFSZ, Arc::default())?;
+pub fn spawn_signal_thread(server: Arc<Server>, mut signals: Signals) -> io::Result<()> {
     std::thread::Builder::new().name("signals".into()).spawn(move || {
         for signal in signals.forever() {
             if signal == SIGALRM {

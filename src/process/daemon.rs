@@ -9,13 +9,20 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use parking_lot::Mutex;
-use tsubame_base::sys::{PARENT_PID_ENV, os};
+use signal_hook::consts::{SIGHUP, SIGUSR2, SIGXFSZ};
+use tsubame_base::sys::{PARENT_PID_ENV, ignore_signal, os};
 use tsubame_config::{Config, OomScoreAdj, Supervised};
 
 /// Set in the environment of the daemonized process.
 const DAEMONIZED_ENV: &str = "TSUBAME_IN_BACKGROUND";
 
 const DEFAULT_PID_FILE: &str = "/var/run/tsubame.pid";
+
+/// Ignores SIGHUP and SIGUSR2, which Redis survives too. Without SIGXFSZ, exceeding the file size
+/// limit is a write error, like a full disk.
+pub fn ignore_signals() {
+    [SIGHUP, SIGUSR2, SIGXFSZ].into_iter().for_each(ignore_signal);
+}
 
 /// Requests `SIGTERM` when the parent process exits, if [`PARENT_PID_ENV`] is set.
 pub fn exit_with_parent() -> io::Result<()> {

@@ -38,7 +38,7 @@ pub use files::{create_temp_file, replace_file, replace_file_with_mode, sync_par
 pub use heap::Allocator;
 pub use lazy_free::LazyFree;
 pub use os::thread_cpu_seconds;
-pub use signals::is_signal_ignored;
+pub use signals::{ignore_signal, is_signal_ignored};
 pub use size_class::{allocation_bytes, size_class};
 pub use spill::{Extent, SpillArea, SpillWriter};
 pub use system_memory::system_memory_bytes;

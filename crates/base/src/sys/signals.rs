@@ -1,9 +1,15 @@
 //! The dispositions of signals.
-#![expect(unsafe_code, reason = "no safe interface reads a disposition without changing it")]
+#![expect(unsafe_code, reason = "no safe interface reads a disposition or ignores a signal")]
 
 use std::mem::MaybeUninit;
 
 use nix::libc;
+
+/// Makes the process ignore `signal`. Unlike an empty handler, this interrupts no system call.
+pub fn ignore_signal(signal: i32) {
+    // SAFETY: No handler is installed. The call fails without effect for an invalid signal.
+    unsafe { libc::signal(signal, libc::SIG_IGN) };
+}
 
 /// Returns `true` if the process ignores `signal`, as it does with SIGHUP under `nohup`.
 pub fn is_signal_ignored(signal: i32) -> bool {

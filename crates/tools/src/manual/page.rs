@@ -13,6 +13,7 @@ const SIGNALS: &[(&str, &str)] = &[
          `shutdown-on-sigint`. A second SIGINT exits immediately.",
     ),
     ("SIGALRM", "Logs the state of each thread."),
+    ("SIGHUP, SIGUSR2, SIGPIPE, SIGXFSZ", "Ignored. Rotating the log file needs no signal."),
 ];
 
 const EXAMPLES: &[(&str, &str)] = &[
