@@ -152,7 +152,6 @@ fn configure(
     without_arguments: bool,
     is_command: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Startup, ExitCode> {
-    let start_dir = std::env::current_dir().unwrap_or_default();
     process::ignore_signals();
     let config = Arc::new(Config::default());
     logging::start(&config);
@@ -177,7 +176,7 @@ fn configure(
     // The configuration may have changed the log level.
     tracing::callsite::rebuild_interest_cache();
     check_modules(&declarations.modules)?;
-    match process::daemonize(&config, &start_dir, &source.stdin) {
+    match process::daemonize(&config) {
         Ok(true) => return Err(ExitCode::SUCCESS),
         Ok(false) => {}
         Err(error) => {

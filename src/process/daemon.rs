@@ -1,20 +1,18 @@
 //! Process management: daemonizing, the PID file, supervisor notifications and the OOM score.
 
 use std::ffi::OsStr;
-use std::io::{self, Write};
+use std::fs::File;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGUSR2, SIGXFSZ};
-use tsubame_base::sys::{PARENT_PID_ENV, ignore_signal, os};
+use tsubame_base::sys::{PARENT_PID_ENV, allocator, ignore_signal, os};
 use tsubame_config::{Config, OomScoreAdj, Supervised};
-
-/// Set in the environment of the daemonized process.
-const DAEMONIZED_ENV: &str = "TSUBAME_IN_BACKGROUND";
 
 const DEFAULT_PID_FILE: &str = "/var/run/tsubame.pid";
 
@@ -36,44 +34,29 @@ pub fn exit_with_parent() -> io::Result<()> {
     Ok(())
 }
 
-/// Daemonizes if `daemonize` is set, by spawning this program again with the same arguments in a
-/// new session. Returns `true` in the original process, which must then exit.
-///
-/// This spawns instead of forking, because a fork is `unsafe` and must precede the first thread.
-/// `dir` is the original working directory. `stdin` is the input that this process has read, which
-/// is piped to the new one.
-pub fn daemonize(config: &Config, dir: &Path, stdin: &[u8]) -> io::Result<bool> {
+/// Continues in a child process with its own session, if `daemonize` is set. Returns `true` in the
+/// original process, which must then exit. Must be called before the server starts a thread.
+#[expect(unsafe_code, reason = "only a fork keeps a configuration that cannot be read twice")]
+pub fn daemonize(config: &Config) -> io::Result<bool> {
     if !config.daemonize.get()
         || is_supervised(config)
         || std::env::var_os(PARENT_PID_ENV).is_some()
     {
         return Ok(false);
     }
-    if std::env::var_os(DAEMONIZED_ENV).is_some() {
-        match rustix::process::setsid() {
-            // After a re-exec, the process already leads its own session.
-            Err(rustix::io::Errno::PERM) | Ok(_) => return Ok(false),
-            Err(error) => return Err(error.into()),
-        }
+    let null = File::options().read(true).write(true).open("/dev/null")?;
+    let forked = allocator::without_background_threads(|| {
+        // SAFETY: The threads of the allocator have ended, and `cli::start` has started no other.
+        unsafe { nix::unistd::fork() }
+    })?;
+    if forked.is_parent() {
+        return Ok(true);
     }
-    // The child would inherit the setting and assume that huge pages were disabled deliberately.
-    tsubame_base::sys::huge_pages::resume();
-    let mut args = std::env::args_os();
-    let name = args.next().unwrap_or_else(|| "tsubame".into());
-    let mut child = Command::new(os::program_path()?)
-        // The name shown by tools such as `ps`.
-        .arg0(name)
-        .args(args)
-        .env(DAEMONIZED_ENV, "1")
-        .current_dir(dir)
-        .stdin(if stdin.is_empty() { Stdio::null() } else { Stdio::piped() })
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()?;
-    if let Some(mut pipe) = child.stdin.take() {
-        pipe.write_all(stdin)?;
-    }
-    Ok(true)
+    rustix::process::setsid()?;
+    rustix::stdio::dup2_stdin(&null)?;
+    rustix::stdio::dup2_stdout(&null)?;
+    rustix::stdio::dup2_stderr(&null)?;
+    Ok(false)
 }
 
 /// Re-executes this program in the same process. The original name and arguments are passed in
@@ -82,7 +65,9 @@ pub fn reexec(name: &str, args: &[Vec<u8>], dir: &Path) -> io::Error {
     tsubame_base::sys::huge_pages::resume();
     let args = args.iter().map(|arg| OsStr::from_bytes(arg));
     match os::program_path() {
-        Ok(program) => Command::new(program).arg0(name).args(args).current_dir(dir).exec(),
+        Ok(program) => {
+            Command::new(dir.join(program)).arg0(name).args(args).current_dir(dir).exec()
+        }
         Err(error) => error,
     }
 }

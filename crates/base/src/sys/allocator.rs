@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
-use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
+use tikv_jemalloc_ctl::{arenas, background_thread, epoch, raw, stats};
 use tikv_jemalloc_sys::mallctl;
 
 /// The allocator name shown by `INFO` and `--version`.
@@ -33,6 +33,18 @@ pub fn usage() -> [u64; 4] {
 /// Refreshes the statistics that [`fragmentation`] and [`arena_pages`] return. So does [`usage`].
 pub fn refresh() {
     let _ = epoch::advance();
+}
+
+/// Runs `work` while jemalloc has no background threads. A forked process would lose them.
+pub fn without_background_threads<T>(work: impl FnOnce() -> T) -> T {
+    let is_paused =
+        background_thread::read() == Ok(true) && background_thread::write(false).is_ok();
+    let result = work();
+    if is_paused {
+        // If this fails, the threads that free memory release its pages themselves.
+        let _ = background_thread::write(true);
+    }
+    result
 }
 
 /// Returns the unused bytes in slabs and the allocated bytes, as of the last refresh.

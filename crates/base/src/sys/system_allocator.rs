@@ -20,6 +20,11 @@ pub fn fragmentation() -> [u64; 2] {
     [0; 2]
 }
 
+/// Runs `work`: there are no background threads.
+pub fn without_background_threads<T>(work: impl FnOnce() -> T) -> T {
+    work()
+}
+
 /// Returns no arenas.
 pub fn arena_pages() -> impl Iterator<Item = [u64; 2]> {
     std::iter::empty()

@@ -167,7 +167,7 @@ pub fn pin_thread(_cpus: impl Iterator<Item = usize>) -> io::Result<()> {
     Err(unsupported())
 }
 
-/// The path is invalid after the file has been removed.
+/// Links may be resolved.
 pub fn program_path() -> io::Result<PathBuf> {
     std::env::current_exe()
 }

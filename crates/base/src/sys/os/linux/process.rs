@@ -1,7 +1,9 @@
 //! The program, the parent, the OOM score and the arguments of this process.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
@@ -9,9 +11,10 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 
 const OOM_SCORE_PATH: &str = "/proc/self/oom_score_adj";
 
-/// Returns a path that runs this program. It remains valid if the file is replaced.
+/// Returns the path that started this program, from which the kernel takes the name of the process.
+/// It can be a link, and relative to the original working directory.
 pub fn program_path() -> io::Result<PathBuf> {
-    Ok("/proc/self/exe".into())
+    Ok(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()).into())
 }
 
 /// Requests `SIGTERM` when the current parent process exits.
