@@ -56,6 +56,29 @@ pub fn arguments() -> Vec<Vec<u8>> {
     args
 }
 
+/// Returns `true` if the name of the program starts with `name`, as that of a link can, or if
+/// `name` is the command of a container.
+fn is_started_as(name: &str) -> bool {
+    let mut args = std::env::args_os();
+    let program = args.next().unwrap_or_default();
+    let program = Path::new(&program).file_name().unwrap_or_default();
+    program.to_string_lossy().starts_with(name) || args.next().is_some_and(|first| first == name)
+}
+
+/// Tools match the first two words, the first number or the text between `v=` and `sha=`, so these
+/// are those of the server that they asked. The other fields match `INFO`.
+fn version_line() -> String {
+    let server = if is_started_as("valkey-server") {
+        format!("Valkey server v={VALKEY_VERSION}")
+    } else if is_started_as("redis-server") {
+        format!("Redis server v={REDIS_VERSION}")
+    } else {
+        format!("Tsubame {TSUBAME_VERSION} v={REDIS_VERSION}")
+    };
+    let allocator = tsubame_base::sys::allocator::NAME;
+    format!("{server} sha=00000000:0 malloc={allocator} bits={} build=0\n", usize::BITS)
+}
+
 fn help() -> String {
     let commands = tsubame_tools::summaries().into_iter();
     let commands = commands.map(|(name, summary)| format!("  {name:15}{summary}\n"));
@@ -124,17 +147,7 @@ pub struct Startup {
 pub fn start(args: &[Vec<u8>], is_command: &dyn Fn(&[u8]) -> bool) -> Result<Startup, ExitCode> {
     match Invocation::parse(args) {
         Invocation::Version => {
-            // Tools detect features from the version in the third word, between `v=` and `sha=`,
-            // so that is the version of the server that they asked. The other fields match `INFO`.
-            let is_valkey = |arg| Path::new(&arg).ends_with("valkey-server");
-            let is_valkey = std::env::args_os().take(2).any(is_valkey);
-            let version = if is_valkey { VALKEY_VERSION } else { REDIS_VERSION };
-            print(&format!(
-                "Tsubame {TSUBAME_VERSION} v={version} sha=00000000:0 malloc={} bits={} \
-                 build=0\n",
-                tsubame_base::sys::allocator::NAME,
-                usize::BITS
-            ));
+            print(&version_line());
             Err(ExitCode::SUCCESS)
         }
         Invocation::Help => {

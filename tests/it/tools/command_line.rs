@@ -96,11 +96,14 @@ fn startup_log_names_the_threads_and_the_dashboard() {
 
 #[test]
 fn server_accepts_the_names_of_redis_and_valkey() {
-    for (name, version) in [("redis-server", "8.8.0"), ("valkey-server", "9.1.2")] {
+    for (name, version) in
+        [("redis-server", "Redis server v=8.8.0"), ("valkey-server", "Valkey server v=9.1.2")]
+    {
         // The first form is a link. The second is the command of a container.
         for (program, line) in [(name, String::new()), ("tsubame", format!("{name} "))] {
             let (code, output, error) = run("--version");
-            let expected = (code, output.replace("8.8.0", version), error);
+            let own = concat!("Tsubame ", env!("CARGO_PKG_VERSION"), " v=8.8.0");
+            let expected = (code, output.replace(own, version), error);
             assert_eq!(run_as(program, &format!("{line}--version")), expected);
             let (code, _, error) = run_as(program, &format!("{line}--port=0 --hz=x"));
             assert!(code == Some(1) && error.contains("'hz \"x\"'"), "{error}");
