@@ -137,8 +137,6 @@ pub struct Startup {
     pub config: Arc<Config>,
     /// Renamed commands and declared users.
     pub declarations: Declarations,
-    /// Must be kept until the process exits.
-    pub pid_file: Option<process::PidFile>,
 }
 
 /// Handles the arguments, which exclude the program name. Returns the state for starting a server,
@@ -189,6 +187,9 @@ fn configure(
     // The configuration may have changed the log level.
     tracing::callsite::rebuild_interest_cache();
     check_modules(&declarations.modules)?;
+    if config.daemonize.get() && config.pidfile.is_empty() {
+        config.pidfile.store(default_pid_file().as_bytes());
+    }
     match process::daemonize(&config) {
         Ok(true) => return Err(ExitCode::SUCCESS),
         Ok(false) => {}
@@ -204,8 +205,13 @@ fn configure(
     crash::install_fault_handlers(&config);
     log_banner(without_arguments);
     config.warn_about_ignored_directives();
-    let pid_file = process::PidFile::create(&config);
-    Ok(Startup { config, declarations, pid_file })
+    Ok(Startup { config, declarations })
+}
+
+/// Returns the path at which scripts expect the PID file of a daemon without `pidfile`.
+fn default_pid_file() -> String {
+    let name = ["redis", "valkey"].into_iter().find(|it| is_started_as(&format!("{it}-server")));
+    format!("/var/run/{}.pid", name.unwrap_or("tsubame"))
 }
 
 /// Accepts the `loadmodule` directives of modules whose types are built in. Any other module stops

@@ -32,7 +32,6 @@ fn main() -> ExitCode {
     };
     commands::install(&startup.declarations.renames);
     let result = app::run(startup.config, &startup.declarations.users);
-    drop(startup.pid_file);
     match result {
         Ok(restart) => {
             // Test suites wait for this line.

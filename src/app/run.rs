@@ -95,7 +95,8 @@ pub fn run_with(
     on_start: impl FnOnce(&Arc<Server>),
 ) -> Result<Option<Duration>, RunError> {
     let signals = shutdown::catch_signals()?;
-    let Opened { server, mut polls, node, tier_jobs, checkpoint } = open(config, declared)?;
+    let Opened { pid_file: _pid_file, server, mut polls, node, tier_jobs, checkpoint } =
+        open(config, declared)?;
     hooks::register(&server);
     shutdown::spawn_signal_thread(server.clone(), signals)?;
     process::watch_oom_score_adj(&server.config, logging::is_replica);
@@ -139,6 +140,7 @@ pub fn run_with(
 
 /// A server that has not started, and what its threads need.
 struct Opened {
+    pid_file: Option<process::PidFile>,
     server: Arc<Server>,
     /// One for each worker.
     polls: Vec<Poll>,
@@ -170,6 +172,8 @@ fn open(config: Arc<Config>, declared: &[UserDeclaration]) -> Result<Opened, Run
     tls.configure(&config)?;
     let users = load_users(&config, declared)?;
     let listeners = bind_all(&config)?;
+    // A second server with the same configuration has failed by now, and leaves the file alone.
+    let pid_file = process::PidFile::create(&config);
     let checkpoint = Checkpoint::take(&config);
     let log_state = checkpoint.as_ref().map_or(&[][..], |checkpoint| &checkpoint.log_state);
     let (tiering, tier_jobs, restored) = match tiering::open(&config, log_state)? {
@@ -184,7 +188,7 @@ fn open(config: Arc<Config>, declared: &[UserDeclaration]) -> Result<Opened, Run
     let cgroup_bytes = limits::check_cgroup_memory(&server.config).unwrap_or(0);
     server.engine.store.compaction.cgroup_bytes.store(cgroup_bytes, Ordering::Relaxed);
     server.network.listeners.add(listeners);
-    Ok(Opened { server, polls, node, tier_jobs, checkpoint })
+    Ok(Opened { pid_file, server, polls, node, tier_jobs, checkpoint })
 }
 
 /// The service threads that must end before the files are closed.

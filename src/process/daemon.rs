@@ -14,8 +14,6 @@ use signal_hook::consts::{SIGHUP, SIGUSR2, SIGXFSZ};
 use tsubame_base::sys::{PARENT_PID_ENV, allocator, ignore_signal, os};
 use tsubame_config::{Config, OomScoreAdj, Supervised};
 
-const DEFAULT_PID_FILE: &str = "/var/run/tsubame.pid";
-
 /// Ignores SIGHUP and SIGUSR2, which Redis survives too. Without SIGXFSZ, exceeding the file size
 /// limit is a write error, like a full disk.
 pub fn ignore_signals() {
@@ -77,14 +75,13 @@ pub fn reexec(name: &str, args: &[Vec<u8>], dir: &Path) -> io::Error {
 pub struct PidFile(PathBuf);
 
 impl PidFile {
-    /// Writes the PID file if `pidfile` is set. With `daemonize` and no `pidfile`, uses the default
-    /// path.
+    /// Writes the PID file if `pidfile` is set.
     pub fn create(config: &Config) -> Option<Self> {
-        let path = match (config.pidfile.is_empty(), config.daemonize.get()) {
-            (false, _) => config.pidfile.path(),
-            (true, true) => PathBuf::from(DEFAULT_PID_FILE),
-            (true, false) => return None,
-        };
+        if config.pidfile.is_empty() {
+            return None;
+        }
+        // `CONFIG SET dir` changes the working directory.
+        let path = config.dir.get().join(config.pidfile.path());
         match std::fs::write(&path, format!("{}\n", std::process::id())) {
             Ok(()) => Some(Self(path)),
             Err(error) => {
