@@ -32,13 +32,13 @@ pub fn prepare() {
     let _ = TITLE_AREA.set(TitleArea { len, program });
 }
 
-/// Sets the title now and whenever the template changes, unless `set-proc-title` is `no`.
+/// Sets the title now and whenever a part of it changes, unless `set-proc-title` is `no`.
 pub fn watch_config(config: &Arc<Config>) {
     if !config.set_proc_title.get() {
         return;
     }
     update_title(config);
-    config.on_change(&["proc-title-template"], |config| {
+    config.on_change(&["proc-title-template", "bind", "port", "tls-port"], |config| {
         update_title(config);
         Ok(())
     });
@@ -63,7 +63,8 @@ fn template_value(config: &Config, area: &TitleArea, name: &str) -> String {
             let address = bind.iter().next().map_or("*", String::as_str);
             format!("{}:{port}", address.trim_start_matches('-'))
         }
-        "listen-addr" | "unixsocket" => config.unixsocket.string(),
+        "listen-addr" => format!("unixsocket:{}", config.unixsocket.string()),
+        "unixsocket" => config.unixsocket.string(),
         "server-mode" if config.cluster_enabled.get() => "[cluster]".to_owned(),
         "port" => config.port.get().to_string(),
         "tls-port" => config.tls_port.get().to_string(),
