@@ -110,9 +110,10 @@ directives! {
     /// Keeps append-only files that are no longer needed.
     aof_disable_auto_gc: Bool = yes_no("aof-disable-auto-gc", false).hidden(),
     // From Redis 8.
-    /// Maximum number of corrupt bytes to discard from the end of the append-only file at startup.
+    /// At startup, a corrupt tail of the append-only file that is shorter than this number of bytes
+    /// is moved to a separate file. The writes in it are not loaded.
     aof_load_corrupt_tail_max_size: Int =
-        int("aof-load-corrupt-tail-max-size", 0, 0, i64::MAX).hidden().without_effect(),
+        int("aof-load-corrupt-tail-max-size", 0, 0, i64::MAX).hidden(),
     /// Loads a truncated append-only file up to its last complete command.
     aof_load_truncated: Bool = yes_no("aof-load-truncated", true),
     /// CPU affinity for append-only file rewrites.

@@ -28,6 +28,7 @@ use tsubame_storage::aof::reader::{Annotation, Block, CommandReader, ReadError, 
 use tsubame_storage::oplog::{Record, RecordKind};
 
 use super::files::{AofLocation, open_locked};
+use super::tail::CorruptTail;
 use crate::dispatch::{
     Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, TASK_SLICE_US,
     Task, TaskProgress,
@@ -73,9 +74,12 @@ pub enum AofError {
     Read { file: String, error: io::Error },
     #[error(
         "Bad file format reading the append only file {file}: make a backup of your AOF file, then use \
-         tsubame check-aof --fix <filename.manifest>"
+         tsubame check-aof --fix <filename.manifest>. The damage starts at offset {at}. For the end \
+         of the last file, see also 'aof-load-corrupt-tail-max-size'"
     )]
-    Malformed { file: String },
+    Malformed { file: String, at: u64 },
+    #[error("Failed to move the corrupt tail of the AOF file {file} to a new file: {}", error_text(.error))]
+    Tail { file: String, error: io::Error },
     #[error(
         "Unexpected end of file reading the append only file {file}. You can: 1) Make a backup of your AOF \
          file, then use tsubame check-aof --fix <filename.manifest>. 2) Alternatively you can set the \
@@ -207,8 +211,9 @@ impl AofFiles {
         for (index, part) in parts.into_iter().enumerate() {
             let (name, file_started) = (part.name.display().to_string(), Instant::now());
             let kind = if index == 0 && self.manifest.base.is_some() { "base" } else { "incr" };
-            let file =
-                FileLoader { server, path: &self.location.dir.join(&part.name), name: &name };
+            let path = &self.location.dir.join(&part.name);
+            let is_log = kind == "incr" || self.manifest.incr_files.is_empty();
+            let file = FileLoader { server, path, name: &name, is_log };
             let loaded = file.load(kind == "base", Some(index) >= last)?;
             let start = loaded.as_ref().and_then(|it| it.start);
             has_gap |= match start {
@@ -243,6 +248,8 @@ struct FileLoader<'a> {
     server: &'a Server,
     path: &'a Path,
     name: &'a str,
+    /// Writes were appended to this file. Otherwise it is a base that was synced as a whole.
+    is_log: bool,
 }
 
 /// The part of the replication stream that one file holds, as far as the file records it.
@@ -325,8 +332,10 @@ impl FileLoader<'_> {
             Err(FileError::Read(ReadError::Io(error))) => {
                 Err(AofError::Read { file: file(), error })
             }
-            Err(FileError::Read(ReadError::Malformed { .. })) => {
-                Err(AofError::Malformed { file: file() })
+            Err(FileError::Read(ReadError::Malformed { at, .. })) => {
+                let start = replayer.discarded_multi_at.unwrap_or(at);
+                self.remove_tail(CorruptTail { start, invalid_at: at }, is_last)
+                    .map(|()| Some(part))
             }
             Err(FileError::Read(ReadError::Truncated { at })) => {
                 self.truncate(at, is_last).map(|()| Some(part))
@@ -347,6 +356,16 @@ impl FileLoader<'_> {
         }
         let mut file = OpenOptions::new().append(true).open(self.path)?;
         file.write_all(own_bytes_header(0).as_bytes()).inspect_err(|_| _ = file.set_len(len))
+    }
+
+    fn remove_tail(&self, tail: CorruptTail, is_last: bool) -> Result<(), AofError> {
+        let file = self.name.to_owned();
+        let is_removable = is_last && self.is_log && self.server.status.is_starting();
+        match is_removable.then(|| tail.remove(self.server, self.path)) {
+            Some(Ok(true)) => Ok(()),
+            Some(Ok(false)) | None => Err(AofError::Malformed { file, at: tail.invalid_at }),
+            Some(Err(error)) => Err(AofError::Tail { file, error }),
+        }
     }
 
     /// Truncates the file after the last complete command or transaction, if `aof-load-truncated`
@@ -461,6 +480,8 @@ struct Replayer<'a> {
     multi: Option<(u64, usize, LogPosition)>,
     /// The messages of that transaction for the outboxes of change feeds.
     feed_messages: Vec<Vec<u8>>,
+    /// The file offset of the incomplete transaction in which the replay has ended.
+    discarded_multi_at: Option<u64>,
     /// The current replication position, if the file has `#LOG` annotations.
     log: LogPosition,
     /// The offset in the first of them.
@@ -491,6 +512,7 @@ impl<'a> Replayer<'a> {
             since_multi_key,
             multi,
             feed_messages: Vec::new(),
+            discarded_multi_at: None,
             log,
             first_offset: None,
             own_end: 0,
@@ -520,6 +542,7 @@ impl<'a> Replayer<'a> {
         if let Some((at, first, log)) = self.multi.take() {
             self.pending.truncate(first);
             self.log = log;
+            self.discarded_multi_at = Some(at);
             if matches!(result, Ok(()) | Err(FileError::Read(ReadError::Truncated { .. }))) {
                 let name = self.name;
                 tracing::warn!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");

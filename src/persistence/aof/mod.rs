@@ -13,6 +13,7 @@ pub(super) mod load;
 pub mod rewrite;
 pub(super) mod start;
 mod syncer;
+mod tail;
 mod writer;
 
 use std::io;

@@ -136,7 +136,6 @@ fn redis_8_directives_are_accepted_with_a_warning() {
 fn redis_8_8_directives_and_values_are_accepted_with_a_warning() {
     // Each configuration line, and the name under which the warning reports it.
     let lines = [
-        ("aof-load-corrupt-tail-max-size 4096", "aof-load-corrupt-tail-max-size"),
         ("array-slice-size 1024", "array-slice-size"),
         ("array-sparse-kmax 20", "array-sparse-kmax"),
         ("array-sparse-kmin 0", "array-sparse-kmin"),

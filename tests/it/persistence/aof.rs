@@ -485,6 +485,39 @@ fn truncated_aof_loads_only_with_aof_load_truncated() {
     );
 }
 
+#[test]
+fn short_corrupt_tail_is_moved_to_a_file() {
+    const LIMIT: &[&str] = &["--aof-load-corrupt-tail-max-size", "100"];
+    let [good, multi, set] = ["SET a 1", "MULTI", "SET b 12345"].map(encode_command);
+    let zeros = "\0".repeat(50);
+    for tail in [
+        "\0".repeat(99),
+        format!("{}{zeros}", &set[..set.len() - 4]),
+        format!("{multi}{set}{set}{zeros}"),
+        format!("damage{set}"),
+    ] {
+        let aof_dir = AofDir::new();
+        aof_dir.write_increments(&[&format!("{good}{tail}")]);
+        assert!(Server::startup_error(&aof_dir.options(&[])).contains("Bad file format"));
+        let mut server = aof_dir.start(LIMIT);
+        assert_replies(&mut server.client(), &[("DBSIZE", ":1"), ("SET c 1", "+OK")]);
+        server.restart(&aof_dir.options(&["--aof-load-truncated", "no"]));
+        assert_replies(&mut server.client(), &[("EXISTS a c", ":2"), ("DBSIZE", ":2")]);
+        let files = fs::read_dir(aof_dir.file("")).expect("an AOF").flatten().map(|it| it.path());
+        let copies = files.filter(|it| it.to_string_lossy().contains(".tail-"));
+        assert_eq!(copies.flat_map(fs::read_to_string).collect::<Vec<_>>(), [tail]);
+    }
+    // The tail is too long, is followed by more writes, or belongs to a base.
+    for (count, next, kind) in [(2, "", "type i"), (1, &*set, "type i"), (1, "", "type b")] {
+        let (aof_dir, damaged) = (AofDir::new(), format!("{good}{}", zeros.repeat(count)));
+        aof_dir.write_increments(&[&damaged, next]);
+        let manifest = aof_dir.manifest().replacen("type i", kind, 1);
+        fs::write(aof_dir.file("appendonly.aof.manifest"), manifest).expect("a writable file");
+        assert!(Server::startup_error(&aof_dir.options(LIMIT)).contains("Bad file format"));
+        assert_eq!(fs::read_to_string(aof_dir.file("a.1.incr.aof")).ok(), Some(damaged));
+    }
+}
+
 /// Single-key commands are replayed on all workers, and other commands wait for them. The result
 /// must equal that of a single worker.
 #[test]

@@ -49,6 +49,15 @@ impl Cluster {
         });
     }
 
+    /// Appends to the last incremental file of a node that is down.
+    fn append_to_aof(&self, node: usize, tail: &[u8]) {
+        let files = std::fs::read_dir(self.file(node, "appendonlydir")).expect("an AOF");
+        let is_incr = |path: &PathBuf| path.to_string_lossy().ends_with(".incr.aof");
+        let path = files.flatten().map(|it| it.path()).filter(is_incr).max().expect("a file");
+        let content = std::fs::read(&path).expect("the file exists");
+        std::fs::write(path, [&content, tail].concat()).expect("the file is writable");
+    }
+
     fn problems(&self, node: usize) -> String {
         finish(spawn(&format!("status {}", address(&self.nodes[node]))))["problems"].to_string()
     }
@@ -84,6 +93,37 @@ fn truncated_files_do_not_replace_the_only_intact_copy() {
     [2, 4].into_iter().for_each(|node| cluster.start_again(node));
     [2, 4].into_iter().for_each(|node| cluster.wait_for_info(node, "shard_state", "out-of-sync"));
     cluster.assert_refused(2, "CLUSTER FAILOVER FORCE", "not in sync");
+    cluster.start_again(0);
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[0, 2, 4]), "GET b"), "\"second\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn shard_whose_files_end_in_zeros_restarts_by_itself() {
+    let mut cluster = Cluster::start(1, 3, DURABLE);
+    assert_eq!(cluster.call(0, "SET key value"), "+OK");
+    (0..3).for_each(|node| cluster.nodes[node].kill());
+    for (node, start) in
+        ["", "*2\r\n$3\r\nDEL\r\n$3\r\nkey", "*1\r\n$5\r\nMULTI\r\n"].iter().enumerate()
+    {
+        cluster.append_to_aof(node, (start.to_string() + &"\0".repeat(100_000)).as_bytes());
+        cluster.start_again(node);
+    }
+    assert_eq!(cluster.call(cluster.wait_for_primary(&[0, 1, 2]), "GET key"), "\"value\"");
+}
+
+#[test]
+#[ignore = "slow"]
+fn copy_with_zeros_for_synced_writes_or_with_another_corrupt_tail_is_not_elected() {
+    let mut cluster = crash_and_roll_back(&[2], &["appendonlydir"]);
+    cluster.append_to_aof(2, &[0; 600]);
+    cluster.append_to_aof(4, b"\0\0damage\0\0");
+    cluster.options.extend(["--aof-load-corrupt-tail-max-size", "100"].map(Into::into));
+    [2, 4].into_iter().for_each(|node| cluster.start_again(node));
+    // The next start finds an AOF that passes every check.
+    cluster.nodes[4].kill();
+    cluster.start_again(4);
+    [2, 4].into_iter().for_each(|node| cluster.wait_for_info(node, "shard_state", "out-of-sync"));
     cluster.start_again(0);
     assert_eq!(cluster.call(cluster.wait_for_primary(&[0, 2, 4]), "GET b"), "\"second\"");
 }

@@ -174,6 +174,12 @@ impl Consensus {
         }
     }
 
+    /// Keeps [`Self::data_loaded`] from continuing the saved incarnation, also after a crash. Must
+    /// succeed before a starting server removes data from its files. May block.
+    pub fn forget_incarnation(&self) -> io::Result<()> {
+        self.write_mark(&mut self.file.lock(), |_| Some(Mark::Volatile))
+    }
+
     /// Starts a new incarnation. Must succeed before a replica discards its data. May block.
     pub fn renew_incarnation(&self) -> Result<(), ConsensusError> {
         self.renew_incarnation_if(|_| Ok(()))
