@@ -46,14 +46,13 @@ pub fn start(config: &Arc<Config>) -> bool {
         tracing::callsite::rebuild_interest_cache();
         Ok(())
     });
-    let log = LogLayer { config: config.clone(), syslog: Syslog::connect(config) };
+    let log = LogLayer { config: config.clone() };
     let subscriber = tracing_subscriber::registry().with(log);
     tracing::subscriber::set_global_default(subscriber).is_ok()
 }
 
 struct LogLayer {
     config: Arc<Config>,
-    syslog: Option<Syslog>,
 }
 
 impl LogLayer {
@@ -96,7 +95,8 @@ impl<S: Subscriber> Layer<S> for LogLayer {
         };
         let format = self.config.log_format.get();
         write_raw(&self.config, &line.format(format, self.config.log_timestamp_format.get()));
-        if let Some(syslog) = &self.syslog {
+        // The logger starts before the configuration is loaded, and the syslog daemon can restart.
+        if let Some(syslog) = Syslog::connect(&self.config) {
             syslog.send(level, &message);
         }
     }

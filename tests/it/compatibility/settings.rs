@@ -1,8 +1,10 @@
 //! Tests for configuration settings. A setting that cannot be honored is rejected if ignoring it
 //! would grant access, and logged if it merely has no effect.
 
+use std::os::unix::net::UnixDatagram;
+
 use crate::support::commands::{assert_replies, call, info};
-use crate::support::{Client, Server, wait_until};
+use crate::support::{Client, Server, TEST_TIMEOUT, preload_faults, wait_until};
 
 fn ignored_settings(server: &Server) -> Vec<String> {
     let log =
@@ -101,6 +103,19 @@ fn servers_with_the_same_seed_scan_in_the_same_order() {
     let first = scan_with_seed("one");
     assert_eq!(first, scan_with_seed("one"));
     assert_ne!(first, scan_with_seed("another"));
+}
+
+#[test]
+fn log_reaches_a_syslog_daemon_that_starts_later() {
+    let options = ["--syslog-enabled", "yes", "--syslog-ident", "shop", "--loglevel", "warning"];
+    let server = Server::start_with_env(&options, &[preload_faults()]);
+    let daemon = UnixDatagram::bind(server.dir().join("syslog")).expect("a writable directory");
+    daemon.set_read_timeout(Some(TEST_TIMEOUT)).expect("the socket is open");
+    assert_replies(&mut server.client(), &[("CONFIG SET lookahead 1", "+OK")]);
+    let mut buffer = [0; 256];
+    let len = daemon.recv(&mut buffer).expect("the warning arrives");
+    let line = String::from_utf8_lossy(&buffer[..len]);
+    assert!(line.starts_with("<132>") && line.contains(" shop["), "{line}");
 }
 
 #[test]

@@ -5,6 +5,7 @@
  *   disk-hangs        while it exists, every fsync and every write to an AOF waits
  *   disk-is-full      if it exists, a write to an AOF fails
  *   NAME.test         N, if this host name has the address 127.0.0.N
+ *   syslog            if it exists, this socket replaces /dev/log
  *   primary-refuses   if it exists, the replication thread cannot connect */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -14,6 +15,7 @@
 #include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
+#include <sys/un.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -83,6 +85,11 @@ int fdatasync(int fd) {
 }
 
 int connect(int fd, const void *address, socklen_t length) {
+    const struct sockaddr_un *target = address;
+    struct sockaddr_un syslog = {target->sun_family, "syslog"};
+    if (access("syslog", F_OK) == 0 && strcmp(target->sun_path, "/dev/log") == 0) {
+        return syscall(SYS_connect, fd, &syslog, sizeof syslog);
+    }
     char thread[16] = "";
     prctl(PR_GET_NAME, thread);
     if (strcmp(thread, "replication") == 0 && access("primary-refuses", F_OK) == 0) {
