@@ -37,7 +37,7 @@ pub fn exit_with_parent() -> io::Result<()> {
 #[expect(unsafe_code, reason = "only a fork keeps a configuration that cannot be read twice")]
 pub fn daemonize(config: &Config) -> io::Result<bool> {
     if !config.daemonize.get()
-        || is_supervised(config)
+        || active_supervisor(config) != Supervised::No
         || std::env::var_os(PARENT_PID_ENV).is_some()
     {
         return Ok(false);
@@ -110,12 +110,12 @@ fn supervisor(config: &Config) -> Supervised {
     }
 }
 
-/// Returns `true` if a service manager started this process and expects a readiness notification.
-fn is_supervised(config: &Config) -> bool {
+/// Returns the service manager that started this process and expects a readiness notification.
+pub fn active_supervisor(config: &Config) -> Supervised {
     match supervisor(config) {
-        Supervised::Upstart => std::env::var_os("UPSTART_JOB").is_some(),
-        Supervised::Systemd => std::env::var_os("NOTIFY_SOCKET").is_some(),
-        Supervised::Auto | Supervised::No => false,
+        Supervised::Upstart if std::env::var_os("UPSTART_JOB").is_some() => Supervised::Upstart,
+        Supervised::Systemd if std::env::var_os("NOTIFY_SOCKET").is_some() => Supervised::Systemd,
+        _ => Supervised::No,
     }
 }
 
@@ -143,7 +143,7 @@ pub fn notify_ready(config: &Config) {
 
 /// Notifies systemd, if it supervises this process, that the server is shutting down.
 pub fn notify_stopping(config: &Config) {
-    if supervisor(config) == Supervised::Systemd && std::env::var_os("NOTIFY_SOCKET").is_some() {
+    if active_supervisor(config) == Supervised::Systemd {
         // The process exits even if the notification fails.
         let _ = notify_systemd("STOPPING=1\n");
     }

@@ -6,6 +6,6 @@ pub mod limits;
 pub mod title;
 
 pub use daemon::{
-    PidFile, daemonize, exit_with_parent, ignore_signals, notify_ready, notify_stopping, reexec,
-    watch_oom_score_adj,
+    PidFile, active_supervisor, daemonize, exit_with_parent, ignore_signals, notify_ready,
+    notify_stopping, reexec, watch_oom_score_adj,
 };

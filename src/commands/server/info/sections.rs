@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tsubame_base::sys::{cpu_seconds, monotonic_ms, thread_cpu_seconds, unix_us};
-use tsubame_config::{Choice, Supervised, TSUBAME_VERSION, VALKEY_VERSION};
+use tsubame_config::{Choice, TSUBAME_VERSION, VALKEY_VERSION};
 
 use super::InfoWriter;
 use crate::backup::Backup;
@@ -55,11 +55,7 @@ pub(super) fn server(out: &mut InfoWriter<'_>) {
     }
     out.field("gcc_version", "0.0.0");
     out.field("process_id", std::process::id());
-    let supervised = match config.supervised.get() {
-        Supervised::Auto => Supervised::No,
-        named => named,
-    };
-    out.field("process_supervised", supervised.word());
+    out.field("process_supervised", crate::process::active_supervisor(config).word());
     out.field("run_id", &server.status.run_id);
     out.field("tcp_port", config.client_port());
     out.field("server_time_usec", unix_us());
