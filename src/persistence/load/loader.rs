@@ -289,6 +289,9 @@ impl<'a> Loader<'a> {
             }
             return Ok(());
         }
+        if self.server.is_stopping() {
+            return Err(LoadError::ShuttingDown);
+        }
         apply_load_delay(&self.server.config);
         if record.len() >= LARGE_RECORD_BYTES {
             let worker = self.choose_worker()?;
