@@ -153,6 +153,9 @@ pub fn start(args: &[Vec<u8>], is_command: &dyn Fn(&[u8]) -> bool) -> Result<Sta
             Err(ExitCode::SUCCESS)
         }
         Invocation::Sentinel => Err(fail(NO_SENTINEL_MODE)),
+        _ if ["redis-sentinel", "valkey-sentinel"].into_iter().any(is_started_as) => {
+            Err(fail(NO_SENTINEL_MODE))
+        }
         Invocation::ShortOption(letter) => Err(fail(short_option_error(letter))),
         Invocation::Serve(source) => configure(source, args.is_empty(), is_command),
     }

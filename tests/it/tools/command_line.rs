@@ -112,6 +112,12 @@ fn server_accepts_the_names_of_redis_and_valkey() {
 }
 
 #[test]
+fn server_does_not_start_under_the_name_of_sentinel() {
+    let (code, _, error) = run_as("redis-sentinel", "--port 0");
+    assert!(code == Some(1) && error.contains("no Sentinel mode"), "{error}");
+}
+
+#[test]
 fn ping_succeeds_only_if_the_server_answers() {
     let mut server = Server::start(&["--requirepass", "pw", "--unixsocket", "socket"]);
     let address = format!("127.0.0.1:{}", server.port);
