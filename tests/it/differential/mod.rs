@@ -19,6 +19,8 @@ mod key_access;
 mod observe;
 mod propagation;
 mod redis;
+#[cfg(target_os = "linux")]
+mod redis_process;
 mod shrink;
 mod templates;
 
