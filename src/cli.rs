@@ -56,6 +56,29 @@ pub fn arguments() -> Vec<Vec<u8>> {
     args
 }
 
+/// Returns `true` if the name of the program starts with `name`, as that of a link can, or if
+/// `name` is the command of a container.
+fn is_started_as(name: &str) -> bool {
+    let mut args = std::env::args_os();
+    let program = args.next().unwrap_or_default();
+    let program = Path::new(&program).file_name().unwrap_or_default();
+    program.to_string_lossy().starts_with(name) || args.next().is_some_and(|first| first == name)
+}
+
+/// Tools match the first two words, the first number or the text between `v=` and `sha=`, so these
+/// are those of the server that they asked. The other fields match `INFO`.
+fn version_line() -> String {
+    let server = if is_started_as("valkey-server") {
+        format!("Valkey server v={VALKEY_VERSION}")
+    } else if is_started_as("redis-server") {
+        format!("Redis server v={REDIS_VERSION}")
+    } else {
+        format!("Tsubame {TSUBAME_VERSION} v={REDIS_VERSION}")
+    };
+    let allocator = tsubame_base::sys::allocator::NAME;
+    format!("{server} sha=00000000:0 malloc={allocator} bits={} build=0\n", usize::BITS)
+}
+
 fn help() -> String {
     let commands = tsubame_tools::summaries().into_iter();
     let commands = commands.map(|(name, summary)| format!("  {name:15}{summary}\n"));
@@ -114,8 +137,6 @@ pub struct Startup {
     pub config: Arc<Config>,
     /// Renamed commands and declared users.
     pub declarations: Declarations,
-    /// Must be kept until the process exits.
-    pub pid_file: Option<process::PidFile>,
 }
 
 /// Handles the arguments, which exclude the program name. Returns the state for starting a server,
@@ -124,17 +145,7 @@ pub struct Startup {
 pub fn start(args: &[Vec<u8>], is_command: &dyn Fn(&[u8]) -> bool) -> Result<Startup, ExitCode> {
     match Invocation::parse(args) {
         Invocation::Version => {
-            // Tools detect features from the version in the third word, between `v=` and `sha=`,
-            // so that is the version of the server that they asked. The other fields match `INFO`.
-            let is_valkey = |arg| Path::new(&arg).ends_with("valkey-server");
-            let is_valkey = std::env::args_os().take(2).any(is_valkey);
-            let version = if is_valkey { VALKEY_VERSION } else { REDIS_VERSION };
-            print(&format!(
-                "Tsubame {TSUBAME_VERSION} v={version} sha=00000000:0 malloc={} bits={} \
-                 build=0\n",
-                tsubame_base::sys::allocator::NAME,
-                usize::BITS
-            ));
+            print(&version_line());
             Err(ExitCode::SUCCESS)
         }
         Invocation::Help => {
@@ -142,6 +153,9 @@ pub fn start(args: &[Vec<u8>], is_command: &dyn Fn(&[u8]) -> bool) -> Result<Sta
             Err(ExitCode::SUCCESS)
         }
         Invocation::Sentinel => Err(fail(NO_SENTINEL_MODE)),
+        _ if ["redis-sentinel", "valkey-sentinel"].into_iter().any(is_started_as) => {
+            Err(fail(NO_SENTINEL_MODE))
+        }
         Invocation::ShortOption(letter) => Err(fail(short_option_error(letter))),
         Invocation::Serve(source) => configure(source, args.is_empty(), is_command),
     }
@@ -152,7 +166,7 @@ fn configure(
     without_arguments: bool,
     is_command: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Startup, ExitCode> {
-    let start_dir = std::env::current_dir().unwrap_or_default();
+    process::ignore_signals();
     let config = Arc::new(Config::default());
     logging::start(&config);
     crash::install_panic_hook(&config);
@@ -176,7 +190,10 @@ fn configure(
     // The configuration may have changed the log level.
     tracing::callsite::rebuild_interest_cache();
     check_modules(&declarations.modules)?;
-    match process::daemonize(&config, &start_dir, &source.stdin) {
+    if config.daemonize.get() && config.pidfile.is_empty() {
+        config.pidfile.store(default_pid_file().as_bytes());
+    }
+    match process::daemonize(&config) {
         Ok(true) => return Err(ExitCode::SUCCESS),
         Ok(false) => {}
         Err(error) => {
@@ -191,8 +208,13 @@ fn configure(
     crash::install_fault_handlers(&config);
     log_banner(without_arguments);
     config.warn_about_ignored_directives();
-    let pid_file = process::PidFile::create(&config);
-    Ok(Startup { config, declarations, pid_file })
+    Ok(Startup { config, declarations })
+}
+
+/// Returns the path at which scripts expect the PID file of a daemon without `pidfile`.
+fn default_pid_file() -> String {
+    let name = ["redis", "valkey"].into_iter().find(|it| is_started_as(&format!("{it}-server")));
+    format!("/var/run/{}.pid", name.unwrap_or("tsubame"))
 }
 
 /// Accepts the `loadmodule` directives of modules whose types are built in. Any other module stops

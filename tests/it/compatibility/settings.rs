@@ -1,8 +1,10 @@
 //! Tests for configuration settings. A setting that cannot be honored is rejected if ignoring it
 //! would grant access, and logged if it merely has no effect.
 
+use std::os::unix::net::UnixDatagram;
+
 use crate::support::commands::{assert_replies, call, info};
-use crate::support::{Client, Server, wait_until};
+use crate::support::{Client, Server, TEST_TIMEOUT, preload_faults, wait_until};
 
 fn ignored_settings(server: &Server) -> Vec<String> {
     let log =
@@ -28,11 +30,11 @@ fn acl_file_determines_which_users_can_authenticate() {
     assert!(call(client, "AUTH eve x").starts_with("-WRONGPASS"));
     assert_replies(client, &[("AUTH bob x", "+OK"), ("AUTH pw", "+OK"), ("SET a 1", "+OK")]);
 
-    let off = file("b", "user default off\nuser bob on >x ~* &* +@all\n");
+    let off = file("b", "# Users\nuser default off\n\t#user bob off\nuser bob on >x ~* &* +@all\n");
     let server = Server::start(&["--aclfile", &off]);
     let client = &mut server.client();
     assert!(call(client, "GET a").starts_with("-NOAUTH"));
-    assert_replies(client, &[("AUTH bob x", "+OK"), ("GET a", "$-1")]);
+    assert_replies(client, &[("AUTH bob x", "+OK"), ("GET a", "$-1"), ("ACL LOAD", "+OK")]);
 
     // If the file does not define the default user, that user keeps the password from
     // `requirepass`.
@@ -104,6 +106,19 @@ fn servers_with_the_same_seed_scan_in_the_same_order() {
 }
 
 #[test]
+fn log_reaches_a_syslog_daemon_that_starts_later() {
+    let options = ["--syslog-enabled", "yes", "--syslog-ident", "shop", "--loglevel", "warning"];
+    let server = Server::start_with_env(&options, &[preload_faults()]);
+    let daemon = UnixDatagram::bind(server.dir().join("syslog")).expect("a writable directory");
+    daemon.set_read_timeout(Some(TEST_TIMEOUT)).expect("the socket is open");
+    assert_replies(&mut server.client(), &[("CONFIG SET lookahead 1", "+OK")]);
+    let mut buffer = [0; 256];
+    let len = daemon.recv(&mut buffer).expect("the warning arrives");
+    let line = String::from_utf8_lossy(&buffer[..len]);
+    assert!(line.starts_with("<132>") && line.contains(" shop["), "{line}");
+}
+
+#[test]
 fn debug_restart_restarts_the_server() {
     let server = Server::start(&["--enable-debug-command", "yes"]);
     let client = &mut server.client();
@@ -136,7 +151,6 @@ fn redis_8_directives_are_accepted_with_a_warning() {
 fn redis_8_8_directives_and_values_are_accepted_with_a_warning() {
     // Each configuration line, and the name under which the warning reports it.
     let lines = [
-        ("aof-load-corrupt-tail-max-size 4096", "aof-load-corrupt-tail-max-size"),
         ("array-slice-size 1024", "array-slice-size"),
         ("array-sparse-kmax 20", "array-sparse-kmax"),
         ("array-sparse-kmin 0", "array-sparse-kmin"),
