@@ -7,7 +7,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::support::commands::info;
-use crate::support::{Client, Reply, Server, TEST_TIMEOUT, valkey, wait_until};
+use crate::support::{
+    Client, Reply, Server, TEST_TIMEOUT, allow_protocol_errors, valkey, wait_until,
+};
 
 /// The node timeout is long, so that an overloaded machine causes no false failure detection.
 const OPTIONS: &[&str] = &["--cluster-enabled", "yes", "--cluster-node-timeout", "15000"];
@@ -297,6 +299,7 @@ fn blocked_client_is_redirected_when_its_slot_moves() {
 
 #[test]
 fn garbage_on_the_bus_closes_only_that_link() {
+    allow_protocol_errors();
     let mut node = start_cluster_node();
     assert_eq!(call_node(&node, "CLUSTER ADDSLOTSRANGE 0 16383"), "+OK");
     let bus = ("127.0.0.1", node.port + 10_000);

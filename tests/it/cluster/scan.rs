@@ -8,7 +8,7 @@ use crate::cluster::nodes::{
     call_node, form_cluster, node_text, start_cluster_node, wait_for_cluster,
 };
 use crate::support::commands::without_script_name;
-use crate::support::{Reply, Server, wait_until};
+use crate::support::{Reply, Server, allow_protocol_errors, wait_until};
 
 /// Returns the cursor and the keys from `CLUSTERSCAN`, or its error.
 fn scan(server: &Server, args: &[&str]) -> Result<(String, Vec<String>), String> {
@@ -174,6 +174,7 @@ fn shutdown_safe_fails_on_a_voting_primary() {
 
 #[test]
 fn bus_counters_include_malformed_messages_and_can_be_reset() {
+    allow_protocol_errors();
     let nodes = two_node_cluster();
     let field = |text: &str, name: &str| -> u64 {
         let line = text.lines().find_map(|line| line.strip_prefix(&format!("{name}:")));

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support::commands::{assert_replies, call, info, start};
-use crate::support::{Client, Reply, Server, free_port};
+use crate::support::{Client, Reply, Server, allow_protocol_errors, free_port};
 
 fn migrate(from: &mut Client, to: u16, key: &str, rest: &[&str]) -> String {
     let port = to.to_string();
@@ -125,6 +125,7 @@ fn invalid_migrate_calls_are_rejected() {
 
 #[test]
 fn key_is_kept_unless_the_target_confirms_it_with_a_status() {
+    allow_protocol_errors();
     let server = Server::start(&[]);
     let client = &mut server.client();
     assert_replies(client, &[("SET a 1", "+OK")]);

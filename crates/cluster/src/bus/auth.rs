@@ -79,6 +79,8 @@ impl AuthPolicy {
 pub(super) enum AuthError {
     #[error("the peer does not use cluster-bus-secret")]
     NotOffered,
+    #[error("the peer uses cluster-bus-secret, which is not set on this node")]
+    NotConfigured,
     #[error("the peer closed the connection; its cluster-bus-secret may be different or unset")]
     Rejected,
     #[error("the peer has a different cluster-bus-secret, or its data was modified in transit")]

@@ -16,7 +16,7 @@ use tsubame_transport::stream::Stream;
 use tsubame_transport::tls::TlsContext;
 
 use super::Event;
-use super::auth::AuthError;
+use super::auth::{self, AuthError};
 use super::channel::{Channel, PolicyWatch, Reader, Writer, log_failure};
 use super::rpc::{self, RpcStream};
 use crate::handle::ClusterHandle;
@@ -270,6 +270,9 @@ async fn read_message(
 ) -> Result<(usize, Option<Message>), LinkError> {
     let mut bytes = Vec::new();
     reader.fill(&mut bytes, LIGHT_HEADER_LEN).await?;
+    if bytes.starts_with(&auth::MAGIC) {
+        return Err(AuthError::NotConfigured.into());
+    }
     let start = *bytes.first_chunk().expect("the header was read");
     let len = frame_len(&start)?;
     let is_unknown_peer =
