@@ -267,12 +267,12 @@ impl<'a> Call<'a> {
         }
         let reveals_any_key = match command.spec.run {
             Run::OnShard(_) | Run::Local(_) | Run::Container => false,
-            // A failed `WATCH` reveals a write, and so does the code of a function.
-            Run::Exec | Run::Script { .. } => durable.waits_for_commit(),
+            // Each of their commands has made the reply wait for its own keys.
+            Run::Exec | Run::Script { .. } => false,
             _ => command.flags.intersects(Flags::READONLY | Flags::WRITE),
         };
         let offset = match command.spec.run {
-            Run::OnShard(_) | Run::Exec if !reveals_any_key => {
+            Run::OnShard(_) | Run::Exec => {
                 hashes().map(|it| durable.required_for_key(it)).max().unwrap_or(0)
             }
             _ if reveals_any_key || self.waits_for_earlier_writes() => {

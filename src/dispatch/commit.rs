@@ -100,21 +100,30 @@ impl Executor {
         self.server.services.log_sink.publish(&self.server);
     }
 
-    /// Writes this executor's changes to the AOF. Must precede the replies that acknowledge them.
-    ///
-    /// Returns 0 on success. If the file is busy, returns the log offset that those replies must
-    /// wait for. Does nothing if replies are held for an fsync anyway.
+    /// Writes this executor's changes to the AOF, or leaves that to another thread if the file is
+    /// busy. Does nothing if replies are held for an fsync anyway.
     #[inline]
-    pub fn write_aof(&mut self) -> u64 {
+    pub fn write_aof(&mut self) {
         if self.log.needs_aof_write {
             let log_sink = &self.server.services.log_sink;
             self.log.needs_aof_write = !log_sink.write_aof(&self.server, self.log.write_offset);
         }
-        match self.log.needs_aof_write {
-            // A full synchronization may have restarted the log at a lower offset.
-            true => self.log.write_offset.min(self.server.engine.oplog.end()),
-            false => 0,
+    }
+
+    /// Holds the reply to a write command until the AOF has this executor's changes. Even a command
+    /// without effect must wait, because it may confirm the write of another client.
+    #[inline]
+    pub(super) fn hold_replies_until_written(&mut self) {
+        // If all replies are held, each already waits for the changes that it reveals.
+        if self.has_unwritten_changes() && !self.server.engine.durable_offset.holds_replies() {
+            self.hold_replies_until(self.log.write_offset);
         }
+    }
+
+    /// Returns `true` if the AOF may lack the log up to [`LogState::write_offset`].
+    #[inline]
+    pub fn has_unwritten_changes(&self) -> bool {
+        self.log.needs_aof_write
     }
 
     /// Holds the next replies until the log is durable up to `offset`.

@@ -133,14 +133,23 @@ fn start_or_resume(call: &mut Call<'_>) -> Result<(), Stop> {
             call.executor.claim_logged_writes();
         }
     }
-    // A read may log the deletion of an expired key, which its reply need not wait for.
-    let may_write = !call.command.flags.intersects(Flags::READONLY);
-    let Call { executor, client, args, out, .. } = call;
+    let Call { executor, client, command, args, out, .. } = call;
     if executor.transaction.is_on_fiber() {
         client.was_long = Some(executor.transaction.has_suspended());
     }
-    if (executor.log.write_offset != offset_before || is_resumed) && may_write {
+    let may_have_logged = executor.log.write_offset != offset_before || is_resumed;
+    if may_have_logged {
         client.write_offset = executor.log.write_offset;
+    }
+    // A read may log the deletion of an expired key, which its reply need not wait for.
+    let is_write = match spec.run.is_transaction() {
+        true => executor.transaction.must_finish(),
+        false => {
+            command.is_write() || may_have_logged && !command.flags.intersects(Flags::READONLY)
+        }
+    };
+    if is_write {
+        executor.hold_replies_until_written();
     }
     if client.blocked.is_some() {
         return Err(Stop::Wait(WaitReason::Blocked));

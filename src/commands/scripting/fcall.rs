@@ -5,6 +5,7 @@ use tsubame_scripting::{Callee, ScriptFlags, Scripting};
 
 use super::eval::{KEYS, READ_KEYS, checked_key_count};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandSpec, Flags, Group, Run};
+use crate::server::command::When;
 
 const FLAGS: Flags =
     Flags::NOSCRIPT.union(Flags::SKIP_MONITOR).union(Flags::STALE).union(Flags::NO_MANDATORY_KEYS);
@@ -28,6 +29,7 @@ static FCALL: CommandSpec = CommandSpec {
     keys: &[KEYS
         .with_notes("A function may access its keys in any way, so they are treated as modified.")],
     args: ARGS,
+    reveals_data: When::Always,
     run: Run::Script { find, declared, read_only: false },
     ..CommandSpec::DEFAULT
 };
@@ -45,6 +47,7 @@ static FCALL_RO: CommandSpec = CommandSpec {
     keys: &[READ_KEYS
         .with_notes("A read-only function may read its keys in any way, but cannot modify them.")],
     args: ARGS,
+    reveals_data: When::Always,
     run: Run::Script { find, declared, read_only: true },
     ..CommandSpec::DEFAULT
 };

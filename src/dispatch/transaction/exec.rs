@@ -177,6 +177,9 @@ pub(super) fn run_unless_modified<'a>(
         prefetch_keys(keys.map(|it| (call.executor.shard(it.slot).db(call.client.db), it.id())), 0);
     }
     if is_watched_key_modified(call.executor, call.client) {
+        // This reply reveals a write.
+        let offset = call.server().offset_of_all_writes();
+        call.executor.hold_replies_until(offset);
         Reply::new(call.out, call.client.resp).null_array();
     } else if call.args.len() == 1 || check_conditions(call) {
         Reply::new(call.out, call.client.resp).array(commands.len());

@@ -95,6 +95,9 @@ pub fn run_pipelined<'a>(
     if executor.log.write_offset != offset_before {
         client.write_offset = executor.log.write_offset;
     }
+    if executor.transaction.must_finish() {
+        executor.hold_replies_until_written();
+    }
     executor.transaction.reset();
     executor.effects.locks.reset();
     executor.flush_acl_log();

@@ -27,7 +27,7 @@ impl Round {
         end: usize,
         outcomes: &mut Vec<ConnOutcome>,
     ) {
-        self.write_aof(executor, conns, self.first_unsent..end);
+        executor.write_aof();
         self.unsent_since = None;
         let mut is_any_closed = false;
         for index in self.first_unsent..end {
@@ -77,8 +77,7 @@ impl Round {
         if self.can_buffer_more() || pipeline.reply_start == usize::MAX {
             return;
         }
-        self.write_aof(executor, conns, running..running + 1);
-        let pipeline = &self.pipelines[running];
+        executor.write_aof();
         let (from, sent_bytes) =
             (pipeline.reply_start, (pipeline.sent_bytes, pipeline.hold_offset));
         let conn = &mut conns[pipeline.token];
@@ -101,28 +100,6 @@ impl Round {
         self.pipelines[running].sent_bytes += len;
         self.out.truncate(from);
         self.shared.clear();
-    }
-
-    /// Writes the changes to the AOF. If it is busy, holds the replies of those `pipelines` that
-    /// have written.
-    #[inline]
-    fn write_aof(&mut self, executor: &mut Executor, conns: &ConnTable, pipelines: Range<usize>) {
-        let unwritten_offset = executor.write_aof();
-        if unwritten_offset == 0 {
-            return;
-        }
-        for pipeline in &mut self.pipelines[pipelines.clone()] {
-            let offset = conns[pipeline.token].client.write_offset.min(unwritten_offset);
-            pipeline.hold_offset = pipeline.hold_offset.max(offset);
-        }
-        // A write command that has changed nothing may confirm the write of another client.
-        for request in &self.requests {
-            let index = request.pipeline as usize;
-            if pipelines.contains(&index) && request.command.is_some_and(|it| it.is_write()) {
-                let pipeline = &mut self.pipelines[index];
-                pipeline.hold_offset = pipeline.hold_offset.max(unwritten_offset);
-            }
-        }
     }
 
     /// Returns `true` if the replies so far are small enough to wait for more.

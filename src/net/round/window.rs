@@ -204,6 +204,8 @@ impl Round {
         }
         if executor.server.engine.durable_offset.holds_replies() {
             self.record_hold_offsets(executor, first);
+        } else if executor.has_unwritten_changes() {
+            self.hold_writers(executor.log.write_offset, first);
         }
         self.window.len()
     }
@@ -215,6 +217,16 @@ impl Round {
             if command.command.is_write() {
                 conns[self.pipelines[request.pipeline as usize].token].client.write_offset =
                     write_offset;
+            }
+        }
+    }
+
+    /// Holds the replies to the window's write commands until the AOF has the log up to `offset`.
+    fn hold_writers(&mut self, offset: u64, first: usize) {
+        for (request, command) in self.requests[first..].iter().zip(&self.window) {
+            if command.command.is_write() {
+                let pipeline = &mut self.pipelines[request.pipeline as usize];
+                pipeline.hold_offset = pipeline.hold_offset.max(offset);
             }
         }
     }

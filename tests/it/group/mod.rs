@@ -29,7 +29,7 @@ impl Group {
         Self::start_with_env(options, &[])
     }
 
-    fn start_with_env(options: &str, env: &[(&'static str, String)]) -> Self {
+    pub(crate) fn start_with_env(options: &str, env: &[(&'static str, String)]) -> Self {
         let mut group =
             Self::convert([(); 3].map(|()| Server::start_with_env(&[], env)).into(), options);
         group.wait_until_in_sync();

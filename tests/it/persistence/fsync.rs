@@ -3,8 +3,11 @@
 use std::fs;
 use std::time::Instant;
 
+use crate::group::Group;
 use crate::support::commands::{assert_replies, call, info};
-use crate::support::{Server, preload_faults, wait_until};
+use crate::support::{Client, Server, preload_faults, wait_until};
+
+const STRLEN_SCRIPT: &str = "EVAL return(redis.call('strlen',KEYS[1])) 1";
 
 /// Starts a server that calls fsync only on request. All its clients share one worker.
 fn start(options: &str) -> Server {
@@ -28,8 +31,8 @@ fn create(server: &Server, name: &str) {
     fs::write(server.dir().join(name), "").expect("the directory exists");
 }
 
-fn fsync_count(server: &Server) -> u64 {
-    fs::metadata(server.dir().join("fsync-log")).expect("the test has created it").len()
+fn file_len(server: &Server, name: &str) -> u64 {
+    fs::metadata(server.dir().join(name)).expect("the test has created it").len()
 }
 
 /// Redisson sends `WAITAOF 1 1 1000` after each lock script, and gives up if that times out.
@@ -49,7 +52,8 @@ fn waitaof_prompts_the_fsync_on_each_node_at_a_bounded_rate() {
         writes == WRITES
     });
     for node in &nodes {
-        let (count, allowed) = (fsync_count(node), started.elapsed().as_millis() as u64 / 10 + 2);
+        let (count, allowed) =
+            (file_len(node, "fsync-log"), started.elapsed().as_millis() as u64 / 10 + 2);
         assert!((WRITES..=allowed).contains(&count), "{count} fsyncs, {allowed} allowed");
     }
 }
@@ -63,17 +67,16 @@ fn wait_prompts_no_fsync() {
         assert_replies(client, &[("SET a 1", "+OK"), ("WAIT 1 0", ":1")]);
     }
     // One may remain from the start.
-    assert!(nodes.iter().all(|node| fsync_count(node) <= 1));
+    assert!(nodes.iter().all(|node| file_len(node, "fsync-log") <= 1));
 }
 
 /// Leaves each node inside an fsync. The first one is the primary.
 fn hang_fsync(nodes: &[Server]) {
-    for node in nodes {
-        create(node, "fsync-hangs");
-        create(node, "fsync-log");
-    }
+    nodes.iter().for_each(|node| create(node, "fsync-hangs"));
     assert_replies(&mut nodes[0].client(), &[("SET a 1", "+OK"), ("WAITAOF 1 1 1", "[:0, :0]")]);
-    wait_until("each fsync has begun", || nodes.iter().all(|node| fsync_count(node) > 0));
+    wait_until("each fsync has begun", || {
+        nodes.iter().all(|node| file_len(node, "fsync-hangs") > 0)
+    });
 }
 
 #[test]
@@ -100,6 +103,7 @@ fn only_writers_wait_while_an_fsync_blocks_the_file() {
     for (requests, command, calls) in [
         ("SADD set a", "sadd", 1),
         ("SADD set a", "sadd", 2),
+        ("EVAL return(redis.call(ARGV[1],KEYS[1],ARGV[2])) 1 set sadd a", "sadd", 3),
         ("MSET b 1 c 1", "mset", 1),
         ("MULTI\r\nINCR d\r\nEXEC", "incr", 1),
         ("EVAL \"return redis.call('decr', KEYS[1])\" 1 last", "decr", 1),
@@ -115,13 +119,36 @@ fn only_writers_wait_while_an_fsync_blocks_the_file() {
     for node in &nodes {
         let reader = &mut node.client();
         wait_until("the node has the writes", || call(reader, "EXISTS last") == ":1");
-        wait_until("the key expires", || call(reader, "EXISTS other old") == ":1");
-        let script = "EVAL return(redis.call('strlen',KEYS[1])) 1 other";
-        assert_replies(reader, &[("STRLEN other", ":1"), (script, ":1"), ("MULTI", "+OK")]);
-        assert_replies(reader, &[("STRLEN other", "+QUEUED"), ("EXEC", "[:1]")]);
+        wait_until("the key expires", || call(reader, &format!("{STRLEN_SCRIPT} old")) == ":0");
+        read_other_key(reader);
     }
     assert!(writers.iter().all(|writer| !writer.has_reply()));
     fs::remove_file(nodes[0].dir().join("disk-hangs")).expect("the file exists");
     let replies = writers.iter_mut().map(|writer| writer.read().expect("a reply").to_string());
-    assert_eq!(replies.collect::<Vec<_>>(), [":1", ":0", "+OK", "+OK", ":-1"]);
+    assert_eq!(replies.collect::<Vec<_>>(), [":1", ":0", ":0", "+OK", "+OK", ":-1"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn readers_of_other_keys_do_not_wait_for_the_disk_in_a_group() {
+    let options = "--appendonly yes --cluster-node-timeout 600000";
+    let group = Group::start_with_env(options, &[preload_faults()]);
+    let primary = &group.nodes[0];
+    let (writer, reader) = (&mut primary.client(), &mut primary.client());
+    assert_replies(writer, &[("SET other 1", "+OK")]);
+    create(primary, "fsync-hangs");
+    wait_until("an fsync has begun", || {
+        call(writer, "SET a 1") == "+OK" && file_len(primary, "fsync-hangs") > 0
+    });
+    create(primary, "disk-hangs");
+    writer.send(&["INCR", "a"]).expect("the server is running");
+    wait_until("the write has run", || !info(reader, "commandstats", "cmdstat_incr").is_empty());
+    read_other_key(reader);
+    assert!(!writer.has_reply());
+}
+
+fn read_other_key(reader: &mut Client) {
+    let script = format!("{STRLEN_SCRIPT} other");
+    assert_replies(reader, &[("STRLEN other", ":1"), (&script, ":1"), ("MULTI", "+OK")]);
+    assert_replies(reader, &[("STRLEN other", "+QUEUED"), ("EXEC", "[:1]")]);
 }

@@ -4,7 +4,7 @@
  *   clock-offset      milliseconds, read at startup
  *   disk-hangs        while it exists, every fsync and every write to an AOF waits
  *   fsync-log         if it exists, every fdatasync first appends a byte to it
- *   fsync-hangs       while it exists, every fsync waits
+ *   fsync-hangs       while it exists, every fsync waits, and sets its length to 1
  *   disk-is-full      if it exists, a write to an AOF fails
  *   NAME.test         N, if this host name has the address 127.0.0.N
  *   syslog            if it exists, this socket replaces /dev/log
@@ -76,7 +76,7 @@ ssize_t writev(int fd, const struct iovec *parts, int count) {
 }
 
 static void delay_fsync(void) {
-    while (access("fsync-hangs", F_OK) == 0) usleep(20000);
+    while (truncate("fsync-hangs", 1) == 0) usleep(20000);
     wait_for_disk();
     usleep(read_number("fsync-delay") * 1000);
 }
