@@ -138,7 +138,7 @@ def call(node: topology.Server, *args: str) -> str | None:
 def shard_state(node: topology.Server) -> str:
     if node.has_exited():
         raise topology.TopologyError(f"the node {node.host} died")
-    fields = (call(node, "CLUSTER", "INFO") or "").partition("cluster_shard_state:")[2].split()
+    fields = (call(node, "INFO", "cluster_info") or "").partition("cluster_shard_state:")[2].split()
     return fields[0] if fields else "unknown"
 
 

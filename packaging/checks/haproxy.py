@@ -20,7 +20,7 @@ def connect() -> Client:
 
 def has_all_copies() -> bool:
     try:
-        return "cluster_shard_copies:3" in connect().call("CLUSTER", "INFO")
+        return "cluster_shard_copies:3" in connect().call("INFO", "cluster_info")
     except OSError:
         return False
 

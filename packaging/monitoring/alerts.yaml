@@ -44,7 +44,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: The shard of {{ $labels.instance }} accepts no writes. See cluster_shard_state in CLUSTER INFO.
+          summary: The shard of {{ $labels.instance }} accepts no writes. See cluster_shard_state in INFO cluster_info.
       - alert: TsubameReplicaOutOfSync
         expr: >-
           max without (state) (tsubame_cluster_shard_state{job=~"tsubame.*", state=~"out-of-sync|eligible|unconfirmed"}) == 1

@@ -114,7 +114,7 @@ class GroupTests:
                 first.kill()
                 expect(problems(page)).to_contain_text(f"{first.address} is unreachable.")
 
-                wait_until(lambda: b"cluster_shard_copies:2" in primary("CLUSTER", "INFO"))
+                wait_until(lambda: b"cluster_shard_copies:2" in primary("INFO", "cluster_info"))
                 start(first, clock_offset_ms=30_000)
                 expect(member_row(page, first)).to_contain_text(re.compile(r"in-sync.*\+(29|30)\.\d s"))
                 expect(problems(page).get_by_role("listitem")).to_have_text([re.compile(f"{first.address} has a clock offset of")])

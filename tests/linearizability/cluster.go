@@ -120,7 +120,7 @@ func (c *cluster) close() {
 		for _, n := range c.nodes {
 			var text strings.Builder
 			admin := n.admin.WithTimeout(300 * time.Millisecond)
-			for _, args := range [][]any{{"CLUSTER", "INFO"}, c.nodesCommand(),
+			for _, args := range [][]any{{"INFO", "cluster_info"}, c.nodesCommand(),
 				{"CLUSTER", "GETSLOTMIGRATIONS"}, {"INFO", "replication"}} {
 				fmt.Fprintln(&text, admin.Do(context.Background(), args...))
 			}

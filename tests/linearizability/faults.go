@@ -246,7 +246,7 @@ func stallReplica(r *round) {
 	if r.strong() {
 		r.require(r.replica.String()+" was not removed for its stalls", func() error {
 			pause()
-			info, err := r.primary.info("CLUSTER", "INFO")
+			info, err := r.primary.info("INFO", "cluster_info")
 			if strings.Contains(info["cluster_shard_members"], r.replica.id) {
 				return errors.New("it is still in the in-sync set")
 			}

@@ -76,7 +76,7 @@ func (c *cluster) checkInSyncSets(t topology) error {
 			members = append(members, n.id)
 		}
 		for _, n := range c.nodesOf(shard) {
-			info, err := n.info("CLUSTER", "INFO")
+			info, err := n.info("INFO", "cluster_info")
 			if err != nil {
 				return err
 			}
@@ -111,7 +111,7 @@ func (c *cluster) checkInSyncSets(t topology) error {
 
 func (c *cluster) checkReplicaLinks(t topology) error {
 	for _, n := range c.nodes {
-		if info, err := n.info("CLUSTER", "INFO"); info["cluster_state"] != "ok" {
+		if info, err := n.info("INFO", "cluster_info"); info["cluster_state"] != "ok" {
 			return cmp.Or(err, fmt.Errorf("%v reports that the cluster is down", n))
 		}
 		if n == t.primaries[n.shard] {

@@ -58,7 +58,7 @@ func (n *node) view() (view, error) {
 	return result, err
 }
 
-// info returns the fields of INFO or CLUSTER INFO.
+// info returns the fields of INFO.
 func (n *node) info(args ...any) (map[string]string, error) {
 	text, err := n.call(args...)
 	fields := map[string]string{}

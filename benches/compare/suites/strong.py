@@ -128,7 +128,7 @@ def start_shard(stack: ExitStack, product: Product) -> Cluster:
 
 
 def is_in_sync(node: Server) -> bool:
-    state = node.connection.info("CLUSTER", "INFO").get("cluster_shard_state")
+    state = node.connection.info("INFO", "cluster_info").get("cluster_shard_state")
     return state in (None, "serving", "in-sync")
 
 

@@ -335,7 +335,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn set_config_epoch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let cluster = cluster_or_group(cx.server)?;
+    let cluster = super::cluster(cx.server)?;
     let epoch = int_arg(args, 2)?;
     cluster.with(|cluster, _| cluster.set_config_epoch(epoch))?;
     cx.reply.ok();
@@ -344,7 +344,7 @@ fn set_config_epoch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn bump_epoch(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let (epoch, bumped) =
-        cluster_or_group(cx.server)?.with(|cluster, _| cluster.bump_epoch_command());
+        super::cluster(cx.server)?.with(|cluster, _| cluster.bump_epoch_command());
     let status = if bumped { "BUMPED" } else { "STILL" };
     cx.reply.simple(&format!("{status} {epoch}"));
     Ok(())
@@ -352,7 +352,7 @@ fn bump_epoch(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 
 fn save_config(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     // Blocking on fsync is the purpose of this command.
-    cluster_or_group(cx.server)?.save(true).map_err(|error| {
+    super::cluster(cx.server)?.save(true).map_err(|error| {
         CommandError::text(format!("error saving the cluster node config: {error}"))
     })?;
     cx.reply.ok();
@@ -360,7 +360,7 @@ fn save_config(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn count_failure_reports(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let count = cluster_or_group(cx.server)?.with(|cluster, now| {
+    let count = super::cluster(cx.server)?.with(|cluster, now| {
         let key = cluster.lookup_node(args.at(2))?;
         Ok::<_, AdminError>(cluster.count_failure_reports(now, key))
     })?;

@@ -28,12 +28,15 @@ use tsubame_storage::keyspace::Keyspace;
 
 /// Returns the text of CLUSTER INFO.
 pub(in crate::commands) fn info_text(server: &Server, cluster: &ClusterHandle) -> String {
+    cluster.with(|cluster, _| describe::info(cluster)) + &consensus_info_text(server)
+}
+
+/// Returns the fields of CLUSTER INFO that Redis and Valkey do not have.
+pub(in crate::commands) fn consensus_info_text(server: &Server) -> String {
     let report = server.consensus.get().and_then(|consensus| consensus.report());
     let differences = crate::node::shared_config::LocalConfig::of(server).differences(server);
     let overridden = Vec::from_iter(differences).join(",");
-    cluster.with(|cluster, _| describe::info(cluster))
-        + &report
-            .map_or(String::new(), |it| format!("{it}cluster_overridden_settings:{overridden}\r\n"))
+    report.map_or(String::new(), |it| format!("{it}cluster_overridden_settings:{overridden}\r\n"))
 }
 
 static CLUSTER: CommandSpec = CommandSpec {
@@ -99,12 +102,12 @@ impl From<AdminError> for CommandError {
     }
 }
 
-/// For the commands that concern slots, or by which clients detect a cluster.
+/// Fails on a member of a replication group too, because clients detect a cluster by any success.
 fn cluster(server: &Server) -> Result<&ClusterHandle, CommandError> {
     server.sharding().ok_or(CommandError::err("This instance has cluster support disabled"))
 }
 
-/// For the commands that also manage a replication group.
+/// For the commands that the tools need to manage a replication group.
 fn cluster_or_group(server: &Server) -> Result<&ClusterHandle, CommandError> {
     server.cluster.as_deref().map_or_else(|| cluster(server), Ok)
 }

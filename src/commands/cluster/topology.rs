@@ -169,7 +169,7 @@ fn viewer(cx: &Cx<'_>) -> Viewer {
 }
 
 fn info(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let text = super::info_text(cx.server, cluster_or_group(cx.server)?);
+    let text = super::info_text(cx.server, cluster(cx.server)?);
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
@@ -285,7 +285,7 @@ fn write_shard_node(reply: &mut Reply<'_>, node: &ShardNode) {
 }
 
 fn links(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let links = cluster_or_group(cx.server)?.with(|cluster, _| describe::links(cluster));
+    let links = cluster(cx.server)?.with(|cluster, _| describe::links(cluster));
     cx.reply.array(links.len());
     for LinkInfo { direction, node, created, events, buffered } in links {
         cx.reply.map(6);
@@ -306,7 +306,7 @@ fn links(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cluster_or_group(cx.server)?;
+    cluster(cx.server)?;
     cx.reply.help(&[
         "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "ADDSLOTS <slot> [<slot> ...]",

@@ -19,6 +19,8 @@ fn group_looks_standalone_and_keeps_everything_through_a_crash() {
         ("MSET a 1 b 2", "+OK"),
         ("EVAL return(redis.call('MGET','a','b')) 0", r#"["1", "2"]"#),
         ("SWAPDB 9 3", "+OK"),
+        ("CLUSTER INFO", "-ERR This instance has cluster support disabled"),
+        ("READONLY", "-ERR This instance has cluster support disabled"),
         ("CLUSTER NODES", "-ERR This instance has cluster support disabled"),
         ("CLUSTER SLOTS", "-ERR This instance has cluster support disabled"),
         ("REPLICAOF NO ONE", "-ERR REPLICAOF not allowed in a replication group."),

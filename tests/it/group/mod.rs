@@ -95,7 +95,7 @@ impl Group {
             let password = rest.split(' ').next().unwrap_or_default();
             _ = client.send(&["AUTH", password]).and_then(|()| client.read());
         }
-        let text = client.send(&["CLUSTER", "INFO"]).and_then(|()| client.read());
+        let text = client.send(&["INFO", "cluster_info"]).and_then(|()| client.read());
         let (text, prefix) = (text.map(|it| it.to_string()), format!("cluster_{name}:"));
         let field =
             text.iter().flat_map(|it| it.split("\\r\\n")).find_map(|it| it.strip_prefix(&prefix));

@@ -131,9 +131,11 @@ pub(super) fn restart_from_files(plan: &Plan, deployment: &mut Deployment<'_>, r
 fn leave_strong_mode(deployment: &Deployment<'_>) {
     expect_ok(deployment.port(0), "CLUSTER CONSISTENCY ASYNC");
     for server in &deployment.servers {
-        eventually(|| match call_once(server.port, "CLUSTER INFO").map(|reply| text(&reply)) {
-            Some(info) if info.contains("cluster_consistency:async") => Ok(()),
-            info => Err(format!("node {} is still in strong mode: {info:?}", server.port)),
+        eventually(|| {
+            match call_once(server.port, "INFO cluster_info").map(|reply| text(&reply)) {
+                Some(info) if info.contains("cluster_consistency:async") => Ok(()),
+                info => Err(format!("node {} is still in strong mode: {info:?}", server.port)),
+            }
         });
     }
 }

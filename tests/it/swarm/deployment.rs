@@ -437,7 +437,7 @@ pub(super) fn settled_memory(port: u16) -> u64 {
 
 fn cluster_is_stable(port: u16) -> Result<(), String> {
     let reply = |line| call_once(port, line).map(|reply| reply.to_string()).unwrap_or_default();
-    let state = reply("CLUSTER INFO");
+    let state = reply("INFO cluster_info");
     if !state.contains("cluster_state:ok") {
         return Err(format!("the cluster is down on port {port}: {state}"));
     }

@@ -205,8 +205,17 @@ impl Node {
         Ok(self.info("databases").await?.database_stats().remove(&number).unwrap_or_default())
     }
 
+    /// Returns the fields of `CLUSTER INFO`. A member of a group has them only in `INFO`.
     pub(crate) async fn cluster_info(&self) -> Result<Info> {
-        Ok(Info::parse(&self.call::<String>("CLUSTER INFO", &[]).await?))
+        match self.call::<String>("CLUSTER INFO", &[]).await {
+            Err(error)
+                if error.reply().is_some_and(|it| it.contains("cluster support disabled")) =>
+            {
+                let info = self.info("cluster_info").await?;
+                if info.0.is_empty() { Err(error) } else { Ok(info) }
+            }
+            text => Ok(Info::parse(&text?)),
+        }
     }
 
     pub(crate) async fn is_cluster_ok(&self) -> Result<bool> {

@@ -53,7 +53,7 @@ spec:
           for: 1m
           labels: { severity: critical }
           annotations:
-            summary: The shard of {{ $pod }} accepts no writes. See cluster_shard_state in CLUSTER INFO.
+            summary: The shard of {{ $pod }} accepts no writes. See cluster_shard_state in INFO cluster_info.
         - alert: TsubameReplicaOutOfSync
           expr: max without (state) (tsubame_cluster_shard_state{ {{- $matchers }}, state=~"out-of-sync|eligible|unconfirmed"}) == 1
           for: 10m

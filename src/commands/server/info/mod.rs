@@ -102,6 +102,8 @@ struct InfoWriter<'a> {
     blocking_keys: BlockingKeys,
     /// Empty unless the keysizes section is requested.
     key_sizes: &'a KeySizes,
+    /// Whether the current section was requested by its name.
+    is_named: bool,
     now_ms: u64,
     text: String,
 }
@@ -155,6 +157,7 @@ pub(crate) fn render_sections(
         keys,
         blocking_keys: *blocking_keys,
         key_sizes,
+        is_named: true,
         now_ms,
         text,
     };
@@ -201,9 +204,18 @@ fn info(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let KeyspaceCounts { keys, blocking_keys, key_sizes } = &collect_counts(cx, &is_selected)?;
     let (server, now_ms, blocking_keys) = (cx.server, cx.now_ms, *blocking_keys);
     let text = String::with_capacity(REPLY_CAPACITY);
-    let mut out =
-        InfoWriter { server, db: Some(cx.db), keys, blocking_keys, key_sizes, now_ms, text };
+    let mut out = InfoWriter {
+        server,
+        db: Some(cx.db),
+        keys,
+        blocking_keys,
+        key_sizes,
+        is_named: false,
+        now_ms,
+        text,
+    };
     for section in SECTIONS.iter().filter(|section| is_selected(section)) {
+        out.is_named = (1..args.len()).any(|index| args.is(index, section.name));
         (section.write)(&mut out);
     }
     let text = std::mem::take(&mut out.text);

@@ -105,7 +105,7 @@ pub(super) fn clients(out: &mut InfoWriter<'_>) {
     out.section("Clients");
     out.field("connected_clients", clients.len() - count(ClientFlags::REPLICA));
     // Valkey and Redis count one inbound and one outbound link per other node.
-    let links = server.cluster.as_ref().map_or(0, |cluster| {
+    let links = server.sharding().map_or(0, |cluster| {
         cluster.with(|cluster, _| 2 * cluster.nodes().count().saturating_sub(1))
     });
     out.field("cluster_connections", links);
@@ -409,10 +409,13 @@ pub(super) fn cluster(out: &mut InfoWriter<'_>) {
     }
 }
 
-/// Writes the same fields as CLUSTER INFO. The section is empty outside cluster mode.
+/// Writes the same fields as CLUSTER INFO. The section is empty on a standalone server.
 pub(super) fn cluster_info(out: &mut InfoWriter<'_>) {
     out.section("Cluster Info");
-    if let Some(cluster) = &out.server.cluster {
+    if out.server.is_group() && !out.is_named {
+        // A client that reads all sections must not find the state and the slots of a cluster.
+        out.text.push_str(&crate::commands::cluster::consensus_info_text(out.server));
+    } else if let Some(cluster) = &out.server.cluster {
         out.text.push_str(&crate::commands::cluster::info_text(out.server, cluster));
     }
 }
