@@ -57,10 +57,14 @@ impl Executor {
 
     /// Appends the pending changes to the log. The changed shards must still be latched.
     pub(super) fn log_changes(&mut self) {
+        let has_only_messages = self.effects.log.has_only_messages();
         if let Some(end) = self.server.append_to_log(&mut self.effects.log, self.worker_id) {
             self.log.write_offset = end;
             self.log.has_unpublished_writes = true;
-            if self.server.engine.durable_offset.holds_replies() {
+            if has_only_messages && self.server.engine.durable_offset.waits_for_commit() {
+                // As with a keepalive, no reply waits for the commit of a message.
+                self.log.needs_aof_write |= !self.server.engine.durable_offset.waits_for_fsync();
+            } else if self.server.engine.durable_offset.holds_replies() {
                 self.effects.log.take_keys(|changed| {
                     self.server.engine.durable_offset.record_change(changed, self.log.write_offset)
                 });

@@ -185,9 +185,9 @@ impl ReplicationService {
     }
 
     /// Decides whether published messages are propagated to replicas. In cluster mode the bus
-    /// delivers them.
+    /// delivers them. A group needs both, because any member may have a replica outside the bus.
     fn update_pubsub_propagation(&self) {
-        let Server { engine, status, cluster, .. } = &*self.server;
+        let Server { engine, status, is_cluster, .. } = &*self.server;
         let oplog = &engine.oplog;
         let persistence = Persistence::of(&self.server);
         // A failing AOF makes the server refuse writes, but messages would still fill its queue.
@@ -196,7 +196,7 @@ impl ReplicationService {
         if is_aof_full && oplog.logs_messages() {
             tracing::warn!("Not sending published messages to replicas until the AOF is writable");
         }
-        oplog.set_logs_messages(!self.feeds.is_empty() && cluster.is_none() && !is_aof_full);
+        oplog.set_logs_messages(!self.feeds.is_empty() && !is_cluster && !is_aof_full);
     }
 
     /// Disconnects replicas that were killed, timed out or exceeded their output buffer limit.

@@ -154,15 +154,13 @@ fn spublish(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> CommandResult {
     let server = cx.server;
     let (channel, payload) = (args.at(1), args.at(2));
-    if cx.ks.effects.log.is_loading {
+    if cx.ks.effects.log.is_loading || cx.is_replay() && server.is_group() {
         // The AOF has the messages that were logged for replicas. They have been delivered before.
+        // The members of a group get them from the bus, after the preceding writes have committed.
         cx.reply.len_int(0);
         return Ok(());
     }
-    // In cluster mode, the bus delivers the message to the replicas instead of the log.
-    if cx.ks.effects.log.logs_messages && server.cluster.is_none() {
-        cx.ks.effects.log.mark_dirty();
-    }
+    cx.ks.effects.log.push_message(cx.ks.db, [args.at(0), channel, payload]);
     let has_no_term = server.strong().is_some() && !server.engine.durable_offset.waits_for_commit();
     let receivers = if has_no_term && cx.client.info.killed.load(Ordering::Acquire) {
         // A demotion may have discarded the writes that precede this message in its pipeline.

@@ -5,6 +5,7 @@ mod failover;
 #[cfg(target_os = "linux")]
 mod health;
 mod membership;
+mod messages;
 mod security;
 mod sentinel;
 

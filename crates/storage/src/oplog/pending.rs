@@ -26,6 +26,8 @@ pub struct PendingWrites {
     pub feed: FeedMessages,
     /// The propagation state of the running command.
     flags: PropagationFlags,
+    /// Whether `bytes` has nothing but Pub/Sub messages. Meaningless while it is empty.
+    has_only_messages: bool,
     /// Whether the modified keys are collected in `keys`.
     tracks_keys: bool,
     keys: Vec<ChangeScope>,
@@ -86,6 +88,11 @@ impl PendingWrites {
         self.bytes.is_empty()
     }
 
+    /// Returns `true` if the buffered commands are Pub/Sub messages, which change no data.
+    pub fn has_only_messages(&self) -> bool {
+        self.has_only_messages
+    }
+
     /// Returns a reading of the bytes buffered so far, for [`PendingWrites::claim_bytes_since`].
     #[inline]
     pub fn meter(&self) -> i64 {
@@ -122,6 +129,7 @@ impl PendingWrites {
     /// Takes over the complete transactions of another buffer. This buffer must be empty.
     pub fn adopt(&mut self, other: PendingWrites) {
         debug_assert!(self.is_empty() && other.transaction_commands == 0);
+        self.has_only_messages = other.has_only_messages;
         let PendingWrites { bytes, first, db, transaction_start, .. } = other;
         (self.bytes, self.first, self.db, self.transaction_start) =
             (bytes, first, db, transaction_start);
@@ -170,6 +178,15 @@ impl PendingWrites {
         write_command(&mut self.bytes, args);
     }
 
+    /// Buffers a command that publishes a message, if messages are propagated.
+    pub fn push_message(&mut self, db: u16, command: [&[u8]; 3]) {
+        if self.is_enabled && self.logs_messages {
+            let has_only_messages = self.is_empty() || self.has_only_messages;
+            self.push(db, command.into_iter());
+            self.has_only_messages = has_only_messages;
+        }
+    }
+
     /// Like [`PendingWrites::push`], but builds the command one argument at a time.
     pub fn push_with(
         &mut self,
@@ -209,11 +226,13 @@ impl PendingWrites {
             write_command(&mut command, args.iter().copied());
             self.insert_at_transaction_start(&command);
             self.transaction_start += command.len();
+            self.has_only_messages = false;
         }
     }
 
     fn start_command(&mut self, db: u16) {
         self.flags.0 |= PropagationFlags::LOGGED;
+        self.has_only_messages = false;
         if self.skip_multi {
             (self.transaction_start, self.transaction_commands) = (self.bytes.len(), 0);
         } else if self.transaction_commands == 1 {
