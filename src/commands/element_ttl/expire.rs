@@ -151,6 +151,7 @@ fn expire_elements<C: Collection>(
     }
     value.as_deref().inspect(|value| changes.finish(value));
     if changes.count > 0 {
+        let live = value.and_then(|it| super::without_expired(it, &names, expiry_cutoff_ms));
         let event = if is_past {
             super::record_past_expiry::<C>(cx, changes.count)
         } else {
@@ -161,16 +162,19 @@ fn expire_elements<C: Collection>(
         if is_past {
             cx.ks.propagate_as(|cmd| cmd.arg(C::DELETE_COMMAND).arg(key.bytes).args(changed));
         } else {
+            // Valkey also names the elements that the command has not changed.
+            let names_all = !C::identity(cx).is_redis() && live.is_none();
             cx.ks.propagate_as(|cmd| {
                 let cmd = cmd.arg(C::EXPIRE_COMMAND).arg(key.bytes).number(expires_at_ms);
                 // Redis refuses the combinations of conditions that Valkey accepts.
                 if condition.names().count() > 1 {
                     return cmd.arg(C::KEYWORD).number(changed.len()).args(changed);
                 }
-                cmd.args(condition.names().map(str::as_bytes))
-                    .arg(C::KEYWORD)
-                    .number(names.len())
-                    .args(names.iter())
+                let cmd = cmd.args(condition.names().map(str::as_bytes)).arg(C::KEYWORD);
+                match names_all {
+                    true => cmd.number(names.len()).args(names.iter()),
+                    false => cmd.number(changed.len()).args(changed),
+                }
             });
         }
     }

@@ -99,6 +99,19 @@ impl<C: Collection> ElementChanges<C> {
     }
 }
 
+/// Returns the other names if any element in `names` has expired but is still stored. A command
+/// that has skipped such an element must be propagated without it, because a replay ignores expiry.
+pub(crate) fn without_expired<'a, C: Collection>(
+    value: &C,
+    names: &Args<'a>,
+    now_ms: u64,
+) -> Option<Vec<&'a [u8]>> {
+    let is_expired =
+        |name: &[u8]| value.expiry(name, 0).is_some() && value.expiry(name, now_ms).is_none();
+    (value.is_volatile() && names.iter().any(is_expired))
+        .then(|| names.iter().filter(|name| !is_expired(name)).collect())
+}
+
 /// Runs the write hook and emits the events for a change. Deletes the key if the value is empty.
 pub(crate) fn notify_changes<C: Collection>(
     cx: &mut Cx<'_>,

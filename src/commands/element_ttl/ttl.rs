@@ -78,7 +78,13 @@ pub(crate) fn persist<C: Collection>(cx: &mut Cx<'_>, args: &Args<'_>) -> Comman
     }
     value.as_deref().inspect(|value| changes.finish(value));
     if changes.count > 0 {
+        let live = value.and_then(|it| super::without_expired(it, &names, expiry_cutoff_ms));
         super::notify_changes(cx, &key, (C::PERSIST_EVENT, subkeys), changes);
+        if let Some(live) = live {
+            cx.ks.propagate_as(|cmd| {
+                cmd.arg(args.at(0)).arg(key.bytes).arg(C::KEYWORD).number(live.len()).args(live)
+            });
+        }
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use tsubame_types::hash::{Hash, SetOutcome, Ttl};
 
 use super::FieldChanges;
 use super::read::bulk_or_null;
-use crate::commands::element_ttl::syntax;
+use crate::commands::element_ttl::{syntax, without_expired};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -176,7 +176,11 @@ fn hdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         .count();
     changes.finish(hash);
     if changes.count > 0 {
+        let live = without_expired(hash, &args.from(2), expiry_cutoff_ms);
         super::notify_changes(cx, &key, ("hdel", subkeys), changes);
+        if let Some(live) = live {
+            cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(live));
+        }
     }
     cx.reply.len_int(changes.count);
     Ok(())
@@ -186,6 +190,7 @@ fn hgetdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let names = syntax::parse_without_options::<Hash>(cx, args, syntax::numfields_error)?;
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let mut subkeys = cx.ks.subkeys(NotifyClass::HASH);
+    let (is_logged, mut deleted) = (cx.ks.is_logged(), Vec::new());
     let mut hash = cx.ks.write::<Hash>(&key)?;
     cx.reply.array(names.len());
     let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();
@@ -195,11 +200,13 @@ fn hgetdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         if hash.as_deref_mut().is_some_and(|hash| hash.remove(name, expiry_cutoff_ms)) {
             changes.count += 1;
             subkeys.push(name);
+            deleted.extend(is_logged.then_some(name));
         }
     }
     hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
         super::notify_changes(cx, &key, ("hdel", subkeys), changes);
+        cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(deleted));
     }
     Ok(())
 }

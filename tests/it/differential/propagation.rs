@@ -109,6 +109,12 @@ fn difference(case: &Case, ours: &[Request], theirs: &[Request]) -> Option<Misma
 
 /// Compares two commands, ignoring the case of the name and small differences in expiry times.
 fn agree(ours: &Request, theirs: &Request) -> bool {
+    if theirs[0].eq_ignore_ascii_case(b"HGETDEL") {
+        // As in Redis, this becomes HDEL. It names only the fields that existed.
+        return ours[0] == b"HDEL"
+            && ours[1] == theirs[1]
+            && ours[2..].iter().all(|field| theirs[4..].contains(field));
+    }
     let expiry_ms = |arg: &[u8]| {
         let number: u64 = std::str::from_utf8(arg).ok()?.parse().ok()?;
         (number >= EXPIRY_MIN_MS).then_some(number)

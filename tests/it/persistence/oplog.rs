@@ -1,8 +1,8 @@
 //! Checks how each write is propagated to replicas and the AOF. The expected forms follow Valkey
-//! 9.1.
+//! 9.1, or Redis 8.8 where that rewrites more.
 
-use crate::support::Server;
 use crate::support::commands::{call, start, wait_for_blocked};
+use crate::support::{AS_VALKEY, Server, wait_until};
 
 /// Returns the commands logged since the previous call, separated by semicolons. Timestamps in
 /// milliseconds are replaced with `<ms>`.
@@ -69,7 +69,7 @@ fn time_dependent_commands_propagate_their_result() {
             ("HINCRBY h f 1", "HSETEX h PXAT <ms> FIELDS 1 f 2"),
             ("HINCRBYFLOAT h g 0.5", "HSET h g 0.5"),
             ("HINCRBY h i 1", "HSET h i 1"),
-            ("HEXPIRE h 100 NX FIELDS 2 g no", "HPEXPIREAT h <ms> NX FIELDS 2 g no"),
+            ("HEXPIRE h 100 NX FIELDS 2 g no", "HPEXPIREAT h <ms> NX FIELDS 1 g"),
             ("HGETEX h PERSIST FIELDS 3 f i no", "HPERSIST h FIELDS 1 f"),
             ("HPEXPIRE h 0 FIELDS 2 f no", "HDEL h f"),
             ("HGETEX h PXAT 1 FIELDS 2 g no", "HDEL h g"),
@@ -263,4 +263,27 @@ fn redis_only_commands_propagate_as_portable_commands() {
             ("XCFGSET i IDMP-MAXSIZE 5", "XCFGSET i IDMP-MAXSIZE 5"),
         ],
     );
+}
+
+/// A replay ignores expiry. It would revive the field, or delete a key that the primary still has.
+#[test]
+fn hash_commands_are_logged_without_the_expired_fields_that_they_skip() {
+    for identity in [&[][..], AS_VALKEY] {
+        let server = start(identity);
+        let client = &mut server.client();
+        let setup = "DEBUG SET-ACTIVE-EXPIRE 0,HSET h a 1 b 2 c 3,HPEXPIRE h 50 FIELDS 1 a";
+        setup.split(',').for_each(|line| _ = call(client, line));
+        wait_until("the field expires", || call(client, "HEXISTS h a") == ":0");
+        server.take_oplog();
+        for (line, expected) in [
+            ("HEXPIREAT h 9000000000 FIELDS 2 a b", "HPEXPIREAT h 9000000000000 FIELDS 1 b"),
+            ("HPERSIST h FIELDS 2 a b", "HPERSIST h FIELDS 1 b"),
+            ("HDEL h a b", "HDEL h b"),
+            ("HGETDEL h FIELDS 2 a c", "HDEL h c"),
+        ] {
+            call(client, line);
+            let logged = server.take_oplog().pop().expect("the command is logged").join(&b' ');
+            assert_eq!(String::from_utf8_lossy(&logged), expected);
+        }
+    }
 }
