@@ -353,9 +353,16 @@ fn set_if(
 /// Sets a key and its expiry, and emits the events. Returns `false` if the key expired immediately.
 fn store(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expiry: Expiry) -> bool {
     if matches!(expiry, Expiry::At(at) if cx.ks.is_already_expired(at)) {
-        // The value would expire immediately, so only delete the key. Redis counts the new value.
-        cx.ks.stats.expired_keys.add(cx.identity().select(1, 0));
-        cx.ks.delete_for_past_expiry(key);
+        // The value would expire immediately, so only delete the key.
+        if cx.identity().is_redis() {
+            // Redis treats the new value as expired, and the old one as overwritten.
+            cx.ks.stats.expired_keys.add(1);
+            if cx.ks.exists(key) && cx.ks.delete(key) {
+                cx.ks.propagate_as_delete(key);
+            }
+        } else {
+            cx.ks.delete_for_past_expiry(key);
+        }
         return false;
     }
     store_even_if_expired(cx, key, value, expiry);
