@@ -14,11 +14,13 @@ mod acl;
 mod change_feed;
 mod compare;
 mod generate;
+mod group;
 mod hit_ratio;
 mod key_access;
 mod observe;
 mod propagation;
 mod redis;
+mod rewrites;
 mod shrink;
 mod templates;
 

@@ -58,11 +58,7 @@ const NOT_DERIVED: &[&str] = &[
 fn redis_replies_agree_against_reference() {
     let pair = ServerPair::start_binary(redis(), &[], &[]);
     let generate = case_generator(&pair.reference);
-    // Changes are counted as in Valkey. That counter is compared last, so it hides nothing else.
-    let run = &mut |pair: &mut ServerPair, case: &Case| {
-        run_case(pair, case).filter(|it| !it.reference.starts_with("rdb_changes_since_last_save"))
-    };
-    run_generated_cases(pair, STEPS, run, generate);
+    run_generated_cases(pair, STEPS, &mut run_redis_case, generate);
 }
 
 /// The identity of a replica does not change the effect of what its primary propagates.
@@ -140,7 +136,12 @@ fn commands_and_options_are_documented_against_reference() {
     assert_eq!(Vec::from_iter(theirs.difference(&ours)), Vec::<&String>::new());
 }
 
-fn case_generator(reference: &Server) -> impl Fn(u64) -> Case + use<> {
+pub(super) fn run_redis_case(pair: &mut ServerPair, case: &Case) -> Option<Mismatch> {
+    // Changes are counted as in Valkey. That counter is compared last, so it hides nothing else.
+    run_case(pair, case).filter(|it| !it.reference.starts_with("rdb_changes_since_last_save"))
+}
+
+pub(super) fn case_generator(reference: &Server) -> impl Fn(u64) -> Case + use<> {
     let docs = command_docs(reference);
     let derived: Vec<_> =
         GROUPS.iter().map(|(group, key, _)| derive_templates(&docs, group, key)).collect();
@@ -354,13 +355,13 @@ impl Arguments<'_> {
     }
 }
 
-fn command_docs(server: &Server) -> Reply {
+pub(super) fn command_docs(server: &Server) -> Reply {
     let client = &mut server.client();
     client.call(&["HELLO", "3"]);
     client.call(&["COMMAND", "DOCS"])
 }
 
-fn entries(map: Option<&Reply>) -> impl Iterator<Item = (String, &Reply)> {
+pub(super) fn entries(map: Option<&Reply>) -> impl Iterator<Item = (String, &Reply)> {
     let mut pairs = Vec::new();
     if let Some(Reply::Map(entries)) = map {
         for (name, value) in entries {
@@ -373,18 +374,18 @@ fn entries(map: Option<&Reply>) -> impl Iterator<Item = (String, &Reply)> {
     pairs.into_iter()
 }
 
-fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
+pub(super) fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
     entries(Some(map)).find_map(|(key, value)| (key == name).then_some(value))
 }
 
-fn items(list: Option<&Reply>) -> &[Reply] {
+pub(super) fn items(list: Option<&Reply>) -> &[Reply] {
     match list {
         Some(Reply::Array(items) | Reply::Set(items)) => items,
         _ => &[],
     }
 }
 
-fn text(map: &Reply, name: &str) -> String {
+pub(super) fn text(map: &Reply, name: &str) -> String {
     match field(map, name) {
         Some(Reply::Bulk(text)) => String::from_utf8_lossy(text).into_owned(),
         _ => String::new(),
