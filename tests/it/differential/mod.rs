@@ -14,6 +14,7 @@ mod acl;
 mod change_feed;
 mod compare;
 mod generate;
+mod group;
 mod hit_ratio;
 mod key_access;
 mod observe;
@@ -21,6 +22,7 @@ mod propagation;
 mod redis;
 #[cfg(target_os = "linux")]
 mod redis_process;
+mod rewrites;
 mod shrink;
 mod templates;
 
