@@ -131,13 +131,19 @@ class Results:
             print("        " + reason.replace("\n", "\n        "), flush=True)
 
 
+def sources(client: Client) -> dict[Path, Path]:
+    """Returns the program's own files and those in `shared/TOOL`, by their paths in the cached copy."""
+    roots = [HERE / "shared" / tool for tool in client.required_tools]
+    files = {path.relative_to(root): path for root in (*roots, HERE / "clients" / client.directory)
+             for path in sorted(root.rglob("*")) if path.is_file()}
+    return {relative: path for relative, path in files.items()
+            if relative.parts[0] not in ("node_modules", "target", "venv", "__pycache__")}
+
+
 def stage(client: Client, cache: Path) -> Path:
     """Copies the program into the cache. Skips unchanged files, so that builds stay incremental."""
-    source, target = HERE / "clients" / client.directory, cache / "clients" / client.directory
-    for path in source.rglob("*"):
-        relative = path.relative_to(source)
-        if path.is_dir() or relative.parts[0] in ("node_modules", "target", "venv", "__pycache__"):
-            continue
+    target = cache / "clients" / client.directory
+    for relative, path in sources(client).items():
         copy = target / relative
         if copy.exists() and copy.read_bytes() == path.read_bytes():
             continue
@@ -150,9 +156,8 @@ def stage(client: Client, cache: Path) -> Path:
 def install(client: Client, directory: Path) -> None:
     """Installs the program with its own package manager, unless the same sources are already installed."""
     state = hashlib.sha256()
-    for path in sorted((HERE / "clients" / client.directory).rglob("*")):
-        if path.is_file():
-            state.update(str(path.relative_to(HERE)).encode() + b"\0" + path.read_bytes())
+    for path in sources(client).values():
+        state.update(str(path.relative_to(HERE)).encode() + b"\0" + path.read_bytes())
     stamp = directory / f".installed-{client.name}"
     if stamp.exists() and stamp.read_text() == state.hexdigest():
         return
