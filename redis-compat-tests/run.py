@@ -287,8 +287,7 @@ def metrics(client: Client, directory: Path, candidate_path: Path, results: Resu
     except topology.TopologyError as problem:
         results.report("FAILED", f"{client.name}: server startup", reason=str(problem))
     finally:
-        for server in servers:
-            server.stop()
+        topology.Topology(servers).stop()
 
 
 def limits(client: Client, directory: Path, candidate_path: Path, cache: Path, results: Results) -> None:

@@ -1,7 +1,8 @@
 """Starts servers for the compatibility tests: one node, or a cluster created with redis-cli.
 
 This module is independent of the client programs. It stops every server that it starts, by PID, and removes
-its directory. If a server crashes, the end of its log is reported.
+its directory. If a server crashes, the end of its log is reported. Stopping a server fails if it has logged
+a protocol error on a link to another node, because no test here provokes one.
 """
 
 from __future__ import annotations
@@ -13,14 +14,16 @@ import socket
 import subprocess
 import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 HOST = "127.0.0.1"
 CLUSTER_BUS_OFFSET = 10_000
+PROTOCOL_ERROR = "Protocol error on the link"
 
 
 class TopologyError(Exception):
-    """A server did not start, or a cluster did not form."""
+    """A server did not start or logged a protocol error, or a cluster did not form."""
 
 
 def free_port() -> int:
@@ -107,7 +110,11 @@ class Server:
             except subprocess.TimeoutExpired:
                 self.process.kill()
                 self.process.wait()
+        lines = self.log.read_text(errors="replace").splitlines() if self.log.exists() else []
         shutil.rmtree(self.directory, ignore_errors=True)
+        if errors := [line for line in lines if PROTOCOL_ERROR in line]:
+            raise TopologyError(f"the server {self.host}:{self.port} logged {len(errors)} "
+                                f"protocol error(s); the first:\n{errors[0]}")
 
 
 class Topology:
@@ -130,8 +137,9 @@ class Topology:
         return [f"the server on port {s.port} died; end of its log:\n{s.tail()}" for s in self.servers if s.has_exited()]
 
     def stop(self) -> None:
-        for server in self.servers:
-            server.stop()
+        with ExitStack() as stack:
+            for server in reversed(self.servers):
+                stack.callback(server.stop)
 
 
 def single(binary: Path, options: tuple[str, ...] = ()) -> Topology:
@@ -153,8 +161,7 @@ def cluster(binary: Path, redis_cli: str, nodes: int = 3, replicas: int = 0, nod
         wait_for_cluster(servers, nodes // (replicas + 1))
         run_redis_cli(redis_cli, ["--cluster", "check", addresses[0]])
     except BaseException:
-        for server in servers:
-            server.stop()
+        Topology(servers).stop()
         raise
     return Topology(servers)
 

@@ -40,7 +40,7 @@ func main() {
 	} else if opts.expectViolation && err == nil {
 		err = errors.New("expected a violation, but every history is linearizable")
 	}
-	if err != nil {
+	if err = errors.Join(err, checkLogs(dir)); err != nil {
 		fmt.Printf("FAILED: %v\noptions: %v\nlogs and histories: %s\n", err, opts, dir)
 		os.Exit(1)
 	}

@@ -142,6 +142,26 @@ func (n *node) spawn() error {
 	return nil
 }
 
+// checkLogs fails if a server has logged a protocol error. No fault corrupts the data on a link.
+func checkLogs(dir string) error {
+	paths, err := filepath.Glob(filepath.Join(dir, "node-*.log"))
+	if err != nil {
+		return err
+	}
+	for _, path := range paths {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		for _, line := range strings.Split(string(text), "\n") {
+			if strings.Contains(line, "Protocol error on the link") {
+				return fmt.Errorf("%s: %s", filepath.Base(path), line)
+			}
+		}
+	}
+	return nil
+}
+
 func (n *node) arguments() []string {
 	c := n.cluster
 	args := strings.Fields(fmt.Sprintf(`
