@@ -25,12 +25,12 @@ from pathlib import Path
 
 import run
 import topology
+from topology import wait_until
 
 CLIENTS = ["redis-py", "ioredis", "go-redis-v9", "jedis", "lettuce"]
 GLIDE = run.python_client("valkey-glide", ["faults"])
 PRIMARIES = 3
 NODE_TIMEOUT_MS = 2000
-TIMEOUT_SECONDS = 60
 
 
 class Observer:
@@ -85,14 +85,6 @@ class Observer:
             self.errors["(did not exit)"] += 1
             self.process.kill()
         self.thread.join()
-
-
-def wait_until(what: str, condition, interval: float = 0.05, seconds: int = TIMEOUT_SECONDS) -> None:
-    deadline = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > deadline:
-            raise topology.TopologyError(f"timed out after {seconds} s waiting until {what}")
-        time.sleep(interval)
 
 
 class Faults:

@@ -26,10 +26,12 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import network
+import replicated
 import topology
 
 HERE = Path(__file__).resolve().parent
@@ -43,7 +45,7 @@ MANY_WORKERS_CLIENT, MANY_WORKERS = "redis-py", ("--threads", "32")
 DEFAULT_MODES = ["single", "cluster", "traffic"]
 WITH_SENTINEL = [*DEFAULT_MODES, "sentinel"]
 WITH_FEED = [*WITH_SENTINEL, "feed"]
-ALL_MODES = [*DEFAULT_MODES, "recorded", "metrics", "limits", "sentinel", "feed"]
+ALL_MODES = [*DEFAULT_MODES, "recorded", "metrics", "limits", "locks", "sentinel", "feed"]
 
 
 @dataclass
@@ -96,6 +98,7 @@ CLIENTS = [
     java_client("jedis", WITH_FEED),
     java_client("lettuce", WITH_SENTINEL),
     java_client("redisson", ["single", "cluster", "sentinel"]),
+    java_client("redisson-3", ["locks"]),
     rust_client("redis-rs", WITH_SENTINEL),
     rust_client("fred"),
     # Applications.
@@ -309,6 +312,25 @@ def limits(client: Client, directory: Path, candidate_path: Path, cache: Path, r
         pair.stop()
 
 
+def locks(client: Client, directory: Path, candidate_path: Path, results: Results) -> None:
+    """Runs a program that confirms its locks with WAITAOF in each deployment with replicas."""
+    for name, (mode, start) in replicated.DEPLOYMENTS.items():
+        title, started = f"{client.name} locks: {name}", time.monotonic()
+        if mode == "cluster" and topology.which("redis-cli") is None:
+            results.report("skipped", title, reason="redis-cli not found")
+            continue
+        try:
+            with ExitStack() as stack:
+                servers, port = start(stack, candidate_path)
+                _, problem = run_program(client, directory, mode, port)
+                problem = "\n".join(servers.crash_reports()) or problem
+                if not problem and not count_calls(servers).get("waitaof"):
+                    problem = "the client did not send WAITAOF"
+        except (topology.TopologyError, subprocess.TimeoutExpired) as error:
+            problem = str(error)
+        results.report("FAILED" if problem else "ok", title, time.monotonic() - started, problem)
+
+
 METADATA = ["command", "cluster|slots", "cluster|shards", "cluster|nodes", "hello", "info"]
 
 
@@ -398,6 +420,10 @@ def main() -> int:
         for client, directory in ready:
             if "limits" in client.modes:
                 limits(client, directory, candidate_path, options.cache, results)
+    if "locks" in modes:
+        for client, directory in ready:
+            if "locks" in client.modes:
+                locks(client, directory, candidate_path, results)
     if "sentinel" in modes:
         run_sentinel(ready, candidate_path, options.cache, results)
     if "feed" in modes:

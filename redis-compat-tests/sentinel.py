@@ -27,7 +27,8 @@ from pathlib import Path
 import network
 import run
 import topology
-from faults import TIMEOUT_SECONDS, Observer, wait_until
+from faults import Observer
+from topology import TIMEOUT_SECONDS, wait_until
 
 # The writers of each client program. A writer's name is also the key of its set.
 WRITERS = {
@@ -69,9 +70,7 @@ class Group:
                 "--cluster-bus-secret", "compat-tests", "--protected-mode", "no",
                 "--cluster-node-timeout", str(NODE_TIMEOUT_MS), "--repl-diskless-sync-delay", "0",
                 host=host.address, port=PORT, launcher=host.launcher)
-            stack.callback(node.stop)
-            # A graceful shutdown would wait for the other nodes.
-            stack.callback(node.kill)
+            topology.kill_at_exit(stack, node)
             self.hosts[node] = host
         self.nodes = list(self.hosts)
 

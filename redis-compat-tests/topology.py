@@ -19,11 +19,20 @@ from pathlib import Path
 
 HOST = "127.0.0.1"
 CLUSTER_BUS_OFFSET = 10_000
+TIMEOUT_SECONDS = 60
 PROTOCOL_ERROR = "Protocol error on the link"
 
 
 class TopologyError(Exception):
     """A server did not start or logged a protocol error, or a cluster did not form."""
+
+
+def wait_until(what: str, condition, interval: float = 0.05, seconds: int = TIMEOUT_SECONDS) -> None:
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > deadline:
+            raise TopologyError(f"timed out after {seconds} s waiting until {what}")
+        time.sleep(interval)
 
 
 def free_port() -> int:
@@ -144,6 +153,28 @@ class Topology:
 
 def single(binary: Path, options: tuple[str, ...] = ()) -> Topology:
     return Topology([Server(binary, *options)])
+
+
+def group(stack: ExitStack, binary: Path, *options: str) -> tuple[list[Server], list[int]]:
+    """Starts the replication group `mymaster`. Returns its three members and their Sentinel ports."""
+    ports: set[int] = set()
+    while len(ports) < 6:
+        ports.add(free_port())
+    servers, sentinel_ports = [], [ports.pop() for _ in range(3)]
+    members = ",".join(f"{HOST}:{port}" for port in ports)
+    for port, sentinel_port in zip(ports, sentinel_ports):
+        servers.append(Server(binary, *options, "--group-name", "mymaster", "--group-members", members,
+                              "--sentinel-port", str(sentinel_port),
+                              "--cluster-bus-secret", "compat-tests", port=port))
+        kill_at_exit(stack, servers[-1])
+    return servers, sentinel_ports
+
+
+def kill_at_exit(stack: ExitStack, *servers: Server) -> None:
+    """A graceful shutdown would wait for the other nodes."""
+    for server in servers:
+        stack.callback(server.stop)
+        stack.callback(server.kill)
 
 
 def cluster(binary: Path, redis_cli: str, nodes: int = 3, replicas: int = 0, node_timeout_ms: int = 5000,

@@ -7,10 +7,11 @@ from pathlib import Path
 import redis
 import sentinel
 import topology
-from faults import NODE_TIMEOUT_MS, PRIMARIES, Faults, wait_until
+from faults import NODE_TIMEOUT_MS, PRIMARIES, Faults
 from redis.backoff import NoBackoff
 from redis.crc import key_slot
 from redis.retry import Retry
+from topology import wait_until
 
 from . import PREFIX, STREAM
 from .workload import TAGS, Workload
@@ -42,20 +43,9 @@ class Group(sentinel.Group):
     EVENTS, ALLOWS_DUPLICATES = [], False
 
     def __init__(self, stack: ExitStack, binary: Path, _seed: int):
-        ports: set[int] = set()
-        while len(ports) < 2 * sentinel.NODES:
-            ports.add(topology.free_port())
-        self.ports = [ports.pop() for _ in range(sentinel.NODES)]
-        members = ",".join(f"{topology.HOST}:{port}" for port in ports)
-        self.nodes = self.servers = []
-        for port, sentinel_port in zip(ports, self.ports):
-            node = topology.Server(
-                binary, *OPTIONS, "--group-name", sentinel.GROUP, "--group-members", members,
-                "--sentinel-port", str(sentinel_port), "--cluster-bus-secret", "compat-tests",
-                "--cluster-node-timeout", str(NODE_TIMEOUT_MS), port=port)
-            stack.callback(node.stop)
-            stack.callback(node.kill)
-            self.nodes.append(node)
+        self.nodes, self.ports = topology.group(stack, binary, *OPTIONS,
+                                                "--cluster-node-timeout", str(NODE_TIMEOUT_MS))
+        self.servers = self.nodes
 
     def client(self) -> redis.Redis:
         group = redis.Sentinel([(topology.HOST, it) for it in self.ports], sentinel_kwargs=NO_RETRY)
@@ -88,10 +78,7 @@ class Cluster(Faults):
              "--cluster-require-full-coverage", "no", "--maxmemory", "256mb",
              "--maxmemory-policy", "allkeys-lru", "--tiered-storage-path", "values.tier",
              "--tiered-storage-size", "128mb"))
-        stack.callback(cluster.stop)
-        for server in cluster.servers:
-            # A graceful shutdown would wait for the other nodes.
-            stack.callback(server.kill)
+        topology.kill_at_exit(stack, *cluster.servers)
         super().__init__(cluster.servers, seed)
         self.ports = [cluster.port]
 

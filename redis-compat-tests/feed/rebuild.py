@@ -8,8 +8,7 @@ from pathlib import Path
 
 import redis
 import run
-from faults import wait_until
-from topology import Topology, TopologyError
+from topology import Topology, TopologyError, wait_until
 
 from . import PREFIX, STREAM, Failure, require
 from .consumers import Consumer, Item, parse_position

@@ -11,7 +11,7 @@ from pathlib import Path
 import redis
 import run
 import topology
-from faults import wait_until
+from topology import wait_until
 
 from . import Failure, require
 

@@ -7,7 +7,7 @@ import threading
 from collections import Counter
 
 import redis
-from faults import wait_until
+from topology import wait_until
 
 from . import PREFIX, require
 

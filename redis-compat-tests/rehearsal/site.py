@@ -13,7 +13,6 @@ from datetime import datetime
 from http.client import HTTPConnection
 from pathlib import Path
 
-import faults
 import redis
 import topology
 from compare import ROOT
@@ -86,7 +85,7 @@ class Site:
                 return False
 
         self.log(f"waiting until {what}")
-        faults.wait_until(what, is_met, interval, WAIT_SECONDS)
+        topology.wait_until(what, is_met, interval, WAIT_SECONDS)
 
     def environment(self) -> dict[str, str]:
         return {**os.environ, "REDISCLI_AUTH": self.password, "TSUBAME_SOURCE_AUTH": self.password}
