@@ -85,6 +85,8 @@ pub(crate) struct Status {
     pub(crate) is_paused: bool,
     /// See [`crate::Host::silent_replicas`].
     pub(crate) silent_replicas: Vec<NodeId>,
+    /// See [`crate::term::Term::stuck_replicas`].
+    pub(crate) stuck_replicas: Vec<NodeId>,
     /// It has started without data, has received none, and would not save any.
     pub(crate) is_empty_cache: bool,
     /// It has started without metadata, and has not been ready yet.

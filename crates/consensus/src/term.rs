@@ -45,6 +45,8 @@ pub(crate) struct Term {
 #[derive(Debug, Default)]
 struct Progress {
     acked: Option<u64>,
+    /// When `acked` last increased.
+    advanced_ms: u64,
     lease_until_ms: u64,
     promised_ms: u64,
     connected_ms: u64,
@@ -132,7 +134,18 @@ impl Term {
 
     pub(crate) fn record_ack(&mut self, member: Member, offset: u64, now_ms: u64) {
         let progress = self.progress(member, now_ms);
-        progress.acked = progress.acked.max(Some(offset));
+        if progress.acked < Some(offset) {
+            (progress.acked, progress.advanced_ms) = (Some(offset), now_ms);
+        }
+    }
+
+    /// Returns the replicas that commits wait for, and that have made no progress for a third of
+    /// the node timeout. The rest of that time is enough to replace a Raft leader.
+    pub(crate) fn stuck_replicas(&self, timeout_ms: u64) -> Vec<NodeId> {
+        let is_stuck =
+            |it: &Progress| it.goal_ms.max(it.advanced_ms) + timeout_ms / 3 < self.reviewed_ms;
+        let stuck = self.blocking().filter(|it| self.replicas.get(it).is_some_and(is_stuck));
+        stuck.map(|member| member.node).collect()
     }
 
     /// Records the promise with which a replica has answered a heartbeat sent at `sent_ms`.

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::select_ok;
+use futures_util::future::{select, select_ok};
 use tokio::time::{Instant, sleep, timeout};
 use tsubame_cluster::NodeId;
 
@@ -27,6 +28,9 @@ pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A read that the leader has not answered within this time is also sent through other nodes.
 const RELAY_DELAY: Duration = Duration::from_millis(300);
+
+/// The interval at which an unanswered proposal checks whether there is a new leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The delay before a voter that has failed is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -68,8 +72,17 @@ impl Consensus {
     /// effect. After an error, the change may still commit.
     pub(super) async fn propose(self: &Arc<Self>, change: Change) -> Result<bool, ConsensusError> {
         let (leader, time_limit) = (self.find_leader().await?, 2 * self.request_timeout());
-        let (has_effect, metadata) =
-            self.call(leader, Request::Propose(change), time_limit).await?;
+        let answer = pin!(self.call(leader, Request::Propose(change), time_limit));
+        // A leader whose disk hangs does not answer, even after it has been replaced.
+        let replaced = pin!(async {
+            loop {
+                sleep(LEADER_CHECK_INTERVAL).await;
+                if self.find_leader().await.is_ok_and(|it| it != leader) {
+                    return Err(NoQuorum);
+                }
+            }
+        });
+        let (has_effect, metadata) = select(answer, replaced).await.factor_first().0?;
         self.adopt(metadata).await.map(|()| has_effect)
     }
 

@@ -15,7 +15,7 @@ use super::group::OPERATION_TIMEOUT;
 use super::service::TICK;
 use super::state::State;
 use crate::ConsensusError;
-use crate::metadata::{Change, Metadata, Mode, Update, VOTERS_MIN};
+use crate::metadata::{Change, Member, Metadata, Mode, Update, VOTERS_MIN};
 use crate::raft::Voter;
 use crate::rpc::encode;
 
@@ -94,6 +94,25 @@ impl Consensus {
         }
     }
 
+    /// Transfers the leadership while this node is a stuck replica. The leader must save the
+    /// removal of that replica from the in-sync set, which it cannot do if its disk hangs.
+    pub(super) async fn run_leadership_transfer(self: Arc<Self>) {
+        let if_needed = |state: &State| {
+            let (successor, timeout_ms) = (successor_if_stuck(state)?, state.view.timeout_ms);
+            // An election measures the disk of its winner. If all disks are so slow that replicas
+            // appear stuck, the voters therefore do not take turns.
+            let leader =
+                self.voter().ok().filter(|it| it.is_leader() && it.save_ms() < timeout_ms / 4)?;
+            Some((leader, successor, timeout_ms))
+        };
+        loop {
+            let (leader, successor, timeout_ms) = self.wait_for(if_needed).await;
+            // Nothing is logged, because the log file may be on the same disk.
+            leader.transfer_leadership(successor).await;
+            sleep(Duration::from_millis(timeout_ms)).await;
+        }
+    }
+
     /// Returns the change that enables the strong mode, once all nodes have frozen the same topology.
     async fn record_topology(
         self: &Arc<Self>,
@@ -122,6 +141,22 @@ impl Consensus {
         let lease_ms = lease_period(&self.state.lock());
         Ok(Change::Enable { mode_version, lease_ms, epoch, shards })
     }
+}
+
+/// If this node's primary reports it as stuck, returns a healthy voter. That is never the primary,
+/// whose own disk may be the cause.
+fn successor_if_stuck(state: &State) -> Option<Member> {
+    let status_of = |node| state.answers.get(node).filter(|_| state.is_working(node));
+    let (primary, _) = status_of(&state.record()?.primary.member.node)
+        .filter(|(it, _)| it.stuck_replicas.contains(&state.view.me))?;
+    let mut voters = state.metadata.as_ref()?.voters.iter();
+    let successor = voters.find(|voter| {
+        voter.node != primary.node
+            && !primary.stuck_replicas.contains(&voter.node)
+            && status_of(&voter.node)
+                .is_some_and(|(it, _)| it.fault.is_none() && it.voter == Some(voter.incarnation))
+    });
+    successor.copied()
 }
 
 /// A promise has normally ended before an election begins.

@@ -94,6 +94,7 @@ impl Consensus {
         this.spawn(this.clone().run_synced_file());
         this.spawn(this.clone().run_group());
         this.spawn(this.clone().run_leader());
+        this.spawn(this.clone().run_leadership_transfer());
         this.spawn(this.clone().run_voter_lease());
         this.spawn(this.clone().run_own_port_check());
         this.spawn(this.clone().run_interim_handover());

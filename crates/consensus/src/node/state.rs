@@ -328,6 +328,8 @@ impl State {
             has_long_command: false,
             is_paused: false,
             silent_replicas: Vec::new(),
+            stuck_replicas: (self.active_term())
+                .map_or_else(Vec::new, |term| term.stuck_replicas(self.view.timeout_ms)),
             is_empty_cache: false,
             is_leader: false,
             is_joining: self.is_joining(),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{EmptyNode, EntryPayload, RaftNetworkFactory, RaftNetworkV2};
@@ -29,6 +29,7 @@ pub(crate) enum RaftRequest {
     PreVote(VoteRequest<Types>),
     Vote(VoteRequest<Types>),
     Snapshot(VoteOf<Types>, Box<Machine>),
+    TransferLeader(TransferLeaderRequest<Types>),
 }
 
 impl RaftRequest {
@@ -38,6 +39,7 @@ impl RaftRequest {
             Self::Append(request) => &request.vote,
             Self::PreVote(request) | Self::Vote(request) => &request.vote,
             Self::Snapshot(vote, _) => vote,
+            Self::TransferLeader(request) => request.from_leader(),
         };
         vote.leader_id.node_id
     }
@@ -53,13 +55,14 @@ impl Payload for RaftRequest {
             Self::Snapshot(_, machine) => {
                 machine.metadata.iter().any(Metadata::needs_authentication)
             }
-            Self::PreVote(_) | Self::Vote(_) => false,
+            Self::PreVote(_) | Self::Vote(_) | Self::TransferLeader(_) => false,
         }
     }
 }
 
 impl Payload for StreamAppendResult<Types> {}
 impl Payload for SnapshotResponse<Types> {}
+impl Payload for TransferLeaderResponse<Types> {}
 impl Payload for VoteResponse<Types> {}
 
 #[derive(Clone)]
@@ -127,6 +130,14 @@ impl RaftNetworkV2<Types> for Client {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let machine = Machine { meta: snapshot.meta, metadata: snapshot.snapshot };
         Ok(self.call(RaftRequest::Snapshot(vote, Box::new(machine))).await?)
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        Ok(self.call(RaftRequest::TransferLeader(request)).await?)
     }
 
     fn backoff(&self) -> Option<Backoff> {

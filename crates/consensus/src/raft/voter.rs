@@ -133,6 +133,12 @@ impl Voter {
         self.is_leader() && (is_recent || self.voters() == ([self.id()].into(), true))
     }
 
+    /// Asks another voter to start an election at once. That needs no write to this node's log.
+    pub(crate) async fn transfer_leadership(&self, successor: Member) {
+        // An error means that the instance has stopped, which also ends its leadership.
+        _ = self.raft.trigger().transfer_leader(successor).await;
+    }
+
     /// Returns the error that has stopped the instance, such as a full disk.
     pub(crate) fn failure(&self) -> Option<String> {
         self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
@@ -186,6 +192,9 @@ impl Voter {
             }
             RaftRequest::PreVote(it) => encode(&raft.pre_vote(it).await.map_err(|_| NoQuorum)),
             RaftRequest::Vote(it) => encode(&raft.vote(it).await.map_err(|_| NoQuorum)),
+            RaftRequest::TransferLeader(it) => {
+                encode(&raft.handle_transfer_leader(it).await.map_err(|_| NoQuorum))
+            }
             RaftRequest::Snapshot(vote, machine) => {
                 let installed = raft.install_full_snapshot(vote, machine.into_snapshot()).await;
                 encode(&installed.map_err(|_| NoQuorum))

@@ -68,6 +68,7 @@ struct History {
     acknowledged: Vec<u64>,
     /// When the last acknowledged write was sent, and the machine that it was sent to.
     last_write: (u64, usize),
+    is_write_due: bool,
 }
 
 pub(super) struct Deployment {
@@ -109,6 +110,14 @@ impl Deployment {
     /// Returns the node that has acknowledged the last write to the first shard.
     pub(super) fn primary(&self) -> usize {
         self.shards[0].last_write.1
+    }
+
+    /// Returns the node that leads Raft, unless none or several claim to.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let mut leaders = (0..self.nodes.len()).filter(|node| {
+            self.process(*node).is_some_and(|it| it.call(|it| it.inspect().0.is_leader))
+        });
+        leaders.next().filter(|_| leaders.next().is_none())
     }
 
     pub(super) fn state(&self, node: usize) -> ShardState {
@@ -177,6 +186,11 @@ impl Deployment {
         }
     }
 
+    /// Sends a write to each shard in the next step, instead of at a random time.
+    pub(super) fn write_to_all_shards(&mut self) {
+        self.shards.iter_mut().for_each(|shard| shard.is_write_due = true);
+    }
+
     /// Requires that every shard acknowledges a write that is sent after `delay_ms`.
     #[track_caller]
     pub(super) fn await_writes(&mut self, delay_ms: u64, limit_ms: u64) {
@@ -211,7 +225,7 @@ impl Deployment {
     /// `cluster-copies-min` members are healthy and connected.
     fn can_serve(&self, shard: usize) -> bool {
         let metadata = self.metadata.as_ref().unwrap();
-        let is_harmless = |fault: &Fault| *fault == Fault::Disk(DiskState::Slow);
+        let is_harmless = |fault: &Fault| matches!(fault, Fault::Disk(DiskState::Slow(_)));
         let healthy = self.nodes.iter().filter(|it| it.faults.iter().all(is_harmless));
         let (healthy, changes): (Vec<Status>, Vec<bool>) =
             healthy.filter_map(|it| Some(it.process.as_ref()?.call(|it| it.inspect()))).unzip();
@@ -272,7 +286,7 @@ impl Deployment {
             let is_consistent = log.iter().zip(&history.acknowledged).all(|(a, b)| a == b);
             assert!(is_consistent, "node {node} has acknowledged a write of another history");
             if log.len() > history.acknowledged.len() {
-                *history = History { acknowledged: log, last_write: (sent_ms, node) };
+                (history.acknowledged, history.last_write) = (log, (sent_ms, node));
             }
         }
         if server.is_serving() {
@@ -284,7 +298,9 @@ impl Deployment {
                     Fault::Inbound(Port::Client) | Fault::StalledProxy | Fault::ClosingProxy
                 )
             };
-            if below(CHECK_MS / STEP_MS) == 0 && !faults.iter().any(cuts_clients) {
+            let is_due =
+                std::mem::take(&mut history.is_write_due) || below(CHECK_MS / STEP_MS) == 0;
+            if is_due && !faults.iter().any(cuts_clients) {
                 server.write();
             }
         }

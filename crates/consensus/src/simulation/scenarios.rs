@@ -135,7 +135,7 @@ fn run_random_faults() -> bool {
                 Fault::StalledProxy,
                 Fault::ClosingProxy,
             ]),
-            12 => Fault::Disk(DiskState::Slow),
+            12 => Fault::Disk(DiskState::Slow(100)),
             _ => choose(&[Fault::Suspend, Fault::Isolate, Fault::Separate(any_node())]),
         };
         it.inject(node, fault);
@@ -220,6 +220,66 @@ fn sick_replica_leaves_the_in_sync_set() {
         it.run_until("the replica has left", 3 * TIMEOUT_MS, |it| copies(it) == 2);
         it.await_writes(TIMEOUT_MS / 2, TIMEOUT_MS);
         assert_eq!((copies(&it), it.terms()), (2, terms));
+    });
+}
+
+/// Returns a deployment in which a replica leads Raft, and that replica.
+fn form_with_leading_replica(setup: Setup) -> (Deployment, usize) {
+    let mut it = form(setup);
+    loop {
+        it.run(TIMEOUT_MS);
+        it.await_all_in_sync();
+        let Some(leader) = it.leader() else { continue };
+        if it.state(leader) == ShardState::InSync {
+            return (it, leader);
+        }
+        it.process(leader).unwrap().consensus.run(Operation::Failover, Box::new(drop));
+    }
+}
+
+#[test]
+fn hung_disk_of_the_leading_replica_stops_writes_for_one_node_timeout() {
+    for_seeds(8, |seed| {
+        let persistence = [Persistence::Always, Persistence::EverySec][seed as usize % 2];
+        let setup = [GROUP, Setup { copies_min: 1, ..CLUSTER }][seed as usize / 2 % 2];
+        let (mut it, leader) = form_with_leading_replica(Setup { persistence, ..setup });
+        let terms = it.terms();
+        if seed / 4 % 2 == 1 {
+            // After an earlier stall, the primary proposes the removal before the leader has changed.
+            for _ in 0..9 {
+                it.inject(leader, Fault::Disk(DiskState::Hung));
+                it.run(TIMEOUT_MS / 4);
+                it.heal(leader);
+                it.run(TIMEOUT_MS / 20);
+            }
+        }
+        it.inject(leader, Fault::Disk(DiskState::Hung));
+        it.write_to_all_shards();
+        it.run(TIMEOUT_MS / 2);
+        it.write_to_all_shards();
+        // The margin covers the drift of the clocks, and the round trips of the removal.
+        it.await_writes(0, TIMEOUT_MS / 2 + 500);
+        assert_eq!(it.terms(), terms);
+        it.heal(leader);
+        it.await_all_in_sync();
+    });
+}
+
+#[test]
+fn slow_disks_do_not_make_the_voters_take_turns() {
+    for_seeds(4, |seed| {
+        let (mut it, leader) = form_with_leading_replica([GROUP, CLUSTER][seed as usize % 2]);
+        let (fsync_ms, changes_max) = [(100, 0), (TIMEOUT_MS / 4, 1)][seed as usize / 2 % 2];
+        (0..it.setup.nodes)
+            .for_each(|node| it.inject(node, Fault::Disk(DiskState::Slow(fsync_ms))));
+        let mut leaders = vec![leader];
+        for _ in 0..100 {
+            it.run(TIMEOUT_MS / 10);
+            leaders.extend(it.leader());
+        }
+        leaders.dedup();
+        assert!(leaders.len() <= 1 + changes_max, "the leaders were {leaders:?}");
+        it.check_progress();
     });
 }
 

@@ -179,7 +179,7 @@ impl Server {
                 DiskState::Hung => _ = data.hung_ms.get_or_insert(now_ms),
                 DiskState::Full if is_always => data.has_exited = true,
                 DiskState::Full => data.has_aof_error = true,
-                DiskState::Healthy | DiskState::Slow => {
+                DiskState::Healthy | DiskState::Slow(_) => {
                     (data.hung_ms, data.has_aof_error) = (None, false);
                     disk.aof.extend(&data.log[disk.aof.len()..]);
                     disk.aof_id.clone_from(&data.id);
@@ -263,7 +263,8 @@ impl Server {
 
     fn load_snapshot(&self, id: String, log: Vec<u64>) {
         self.consensus().withdraw_candidacy();
-        let is_writable = env::disk(|it| matches!(it.state, DiskState::Healthy | DiskState::Slow));
+        let is_writable =
+            env::disk(|it| matches!(it.state, DiskState::Healthy | DiskState::Slow(_)));
         if !is_writable || self.consensus().prepare_full_sync().is_err() {
             return self.data.lock().close_links();
         }

@@ -13,7 +13,8 @@ use super::{below, world};
 pub(crate) enum DiskState {
     #[default]
     Healthy,
-    Slow,
+    /// An fsync takes this many milliseconds, and up to 400 more.
+    Slow(u64),
     Hung,
     Full,
 }
@@ -52,7 +53,7 @@ impl Disk {
 
     /// Draws the duration of an fsync.
     pub(crate) fn latency_ms(&self) -> u64 {
-        if self.state == DiskState::Slow { 100 + below(400) } else { below(15) }
+        if let DiskState::Slow(min_ms) = self.state { min_ms + below(400) } else { below(15) }
     }
 }
 
