@@ -1,6 +1,6 @@
 """Starts each kind of deployment with replicas and an AOF, and waits until all copies are ready.
 
-Each function in DEPLOYMENTS returns the servers, and the port that a client connects to.
+Each function in DEPLOYMENTS returns the servers, and the ports that a client connects to.
 """
 
 import subprocess
@@ -14,25 +14,25 @@ from topology import HOST, Server, Topology, wait_until
 OPTIONS = ("--threads", "2", "--appendonly", "yes", "--repl-diskless-sync-delay", "0")
 
 
-def pair(stack: ExitStack, binary: Path) -> tuple[Topology, int]:
+def pair(stack: ExitStack, binary: Path) -> tuple[Topology, list[int]]:
     topology.kill_at_exit(stack, primary := Server(binary, *OPTIONS))
     replica = Server(binary, *OPTIONS, "--replicaof", f"{HOST} {primary.port}")
     topology.kill_at_exit(stack, replica)
-    return synchronized([primary, replica], 1), primary.port
+    return synchronized([primary, replica], 1), [primary.port, replica.port]
 
 
-def group(stack: ExitStack, binary: Path) -> tuple[Topology, int]:
+def group(stack: ExitStack, binary: Path) -> tuple[Topology, list[int]]:
     servers, sentinel_ports = topology.group(stack, binary, *OPTIONS)
     wait_until_healthy(binary, servers[0])
-    return synchronized(servers, 2), sentinel_ports[0]
+    return synchronized(servers, 2), sentinel_ports[:1]
 
 
-def cluster(consistency: str, stack: ExitStack, binary: Path) -> tuple[Topology, int]:
+def cluster(consistency: str, stack: ExitStack, binary: Path) -> tuple[Topology, list[int]]:
     servers = topology.cluster(binary, "redis-cli", nodes=6, replicas=1, node_timeout_ms=15_000,
                                options=(*OPTIONS, "--cluster-consistency", consistency)).servers
     topology.kill_at_exit(stack, *servers)
     wait_until_healthy(binary, servers[0])
-    return synchronized(servers, 3), servers[0].port
+    return synchronized(servers, 3), [servers[0].port]
 
 
 def wait_until_healthy(binary: Path, server: Server) -> None:
@@ -53,7 +53,7 @@ def synchronized(servers: list[Server], replicas: int) -> Topology:
 
 # The mode of the client program, and the function that starts the servers.
 DEPLOYMENTS = {
-    "primary and replica": ("single", pair),
+    "primary and replica": ("replicated", pair),
     "group": ("sentinel", group),
     "cluster": ("cluster", partial(cluster, "async")),
     "strong cluster": ("cluster", partial(cluster, "strong")),

@@ -321,8 +321,8 @@ def locks(client: Client, directory: Path, candidate_path: Path, results: Result
             continue
         try:
             with ExitStack() as stack:
-                servers, port = start(stack, candidate_path)
-                _, problem = run_program(client, directory, mode, port)
+                servers, ports = start(stack, candidate_path)
+                _, problem = run_program(client, directory, mode, *ports)
                 problem = "\n".join(servers.crash_reports()) or problem
                 if not problem and not count_calls(servers).get("waitaof"):
                     problem = "the client did not send WAITAOF"

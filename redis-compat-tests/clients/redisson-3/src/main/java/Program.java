@@ -11,13 +11,17 @@ public final class Program {
     String address = "redis://" + args[1] + ":" + args[2];
     Config config = new Config();
     switch (args[0]) {
-      case "single" -> config.useSingleServer().setAddress(address);
+      // With `useSingleServer`, the library would not wait for the replica.
+      case "replicated" -> config.useMasterSlaveServers().setMasterAddress(address)
+          .addSlaveAddress("redis://" + args[1] + ":" + args[3]);
       case "cluster" -> config.useClusterServers().addNodeAddress(address);
       default -> config.useSentinelServers().setMasterName("mymaster").addSentinelAddress(address);
     }
     // The threads of the library would keep the process running.
     Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> {
-      System.err.println(error);
+      for (Throwable cause = error; cause != null; cause = cause.getCause()) {
+        System.err.println(cause);
+      }
       System.exit(1);
     });
     RedissonClient client = Redisson.create(config);
