@@ -2,6 +2,7 @@
 //! the log.
 
 use std::io;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -172,10 +173,18 @@ impl ReplicaFeed {
         // Dropped before the socket, so that INFO never lists a replica whose link is closed.
         let _registration = registration;
         let acked = Arc::new(Notify::new());
-        tokio::select! {
+        let result = tokio::select! {
             result = self.read_loop(&mut read_half, &acked) => result,
             result = self.write_loop(&mut write_half, request, &acked) => result,
-        }
+        };
+        // A tool, such as a backup, announces no port and disconnects when it has finished.
+        result.or_else(|error| match error.kind() {
+            UnexpectedEof | ConnectionReset | BrokenPipe if self.replica.port == 0 => {
+                tracing::info!("Connection with replica {} closed", self.replica.info.addr);
+                Ok(())
+            }
+            _ => Err(error),
+        })
     }
 
     /// Reads acknowledgements until the replica disconnects.

@@ -286,7 +286,8 @@ impl Cluster {
                     self.process_forgotten_node(sender, node, *ttl);
                 }
                 Extension::Unknown { kind, .. } => {
-                    tracing::warn!("Received unknown extension type {kind}");
+                    // Every heartbeat of Redis 8 has one.
+                    tracing::debug!("Received unknown extension type {kind}");
                 }
             }
         }

@@ -175,6 +175,8 @@ impl Cluster {
             return;
         }
         self.set_ok(ok);
+        // A new node that knows of no slots is not in a partition.
+        let reason = reason.filter(|_| size > 0);
         if reason != self.health.reason {
             match reason {
                 Some(DownReason::NotFullCoverage) => tracing::warn!(
