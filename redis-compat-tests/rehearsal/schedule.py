@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 from topology import TopologyError
 
-from . import Failure, deployments
+from . import Failure, deployments, logs, require
 from .applications import Fleet
 from .site import Site
 
@@ -96,9 +96,15 @@ class Rehearsal:
         # The deployment has reported its recovery, so every error is now a failure.
         self.fleet.work(2 if self.options.small else 20)
         deployment.check_status()
+        self.check_logs(task.warnings)
         memory = deployment.memory_used() / deployment.settings["maxmemory"]
         row = time.monotonic() - start, *self.fleet.take_outage(), memory
         self.rows.setdefault(self.task, []).append(row)
+
+    def check_logs(self, expected: tuple[str, ...]) -> None:
+        found = [f"{node}: {line}" for node in self.site.nodes
+                 for line in logs.unexpected(node.new_log_lines(), expected, node.is_redis)]
+        require(not found, "\n".join([f"{len(found)} unexpected warning(s):", *found[:10]]))
 
     def collect_evidence(self) -> str:
         text = ""

@@ -138,7 +138,7 @@ class Node(topology.Server):
         if not is_redis:
             self.settings |= {"threads": WORKERS, "admin-port": site.free_port()}
         self.arguments = [site.options.redis if is_redis else site.options.server, self.file]
-        self.process = None
+        self.process, self.lines_read = None, 0
         self.directory.mkdir()
         if site.has_mounts:
             size = "256m" if site.options.small else "1g"
@@ -189,6 +189,12 @@ class Node(topology.Server):
         if self.directory.is_mount():
             self.site.run("umount", "--lazy", self.directory)
         shutil.rmtree(self.directory, ignore_errors=True)
+
+    def new_log_lines(self) -> list[str]:
+        """Returns the complete lines that the server has logged since the last call."""
+        lines = self.log.read_text(errors="replace").split("\n")[self.lines_read:-1]
+        self.lines_read += len(lines)
+        return lines
 
     def cli(self, command: str, *args, expect: str | None = "OK") -> str:
         site = self.site

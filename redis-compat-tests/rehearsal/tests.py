@@ -4,7 +4,7 @@ import time
 import unittest
 from contextlib import suppress
 
-from . import Failure
+from . import Failure, logs
 from .model import DISK_FULL, FeedCopy, Message, Model, Promises, keeps_growing
 
 
@@ -68,6 +68,21 @@ class ModelTests(unittest.TestCase):
         self.assertTrue(keeps_growing([1, 2, 3, 4, 5, 6], 1))
         self.assertFalse(keeps_growing([1, 1, 9, 9, 9, 9], 1))
         self.assertFalse(keeps_growing([1, 3, 1, 6, 1, 9], 1))
+
+
+class LogTests(unittest.TestCase):
+    def accepts(self, message: str, patterns: tuple[str, ...] = ()) -> bool:
+        return not logs.unexpected([f"7:M 02 Jan 2027 16:03:26.967 {message}"], patterns)
+
+    def test_a_warning_needs_a_task_that_expects_its_cause(self):
+        lost = "Connection with replica 127.0.0.1:7000 lost"
+        self.assertTrue(self.accepts(f"* {lost}"))
+        self.assertFalse(self.accepts(f"# {lost}: Broken pipe"))
+        self.assertTrue(self.accepts(f"# {lost}: Broken pipe", logs.MEMBER_DOWN))
+        self.assertFalse(self.accepts(f"# {lost}: invalid multibulk length", logs.MEMBER_DOWN))
+
+    def test_no_task_can_expect_a_protocol_error(self):
+        self.assertFalse(self.accepts("# Protocol error on the link with a replica", (".*",)))
 
 
 class FeedCopyTests(unittest.TestCase):

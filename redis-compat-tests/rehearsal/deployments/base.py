@@ -11,7 +11,7 @@ from pathlib import Path
 import redis
 from topology import TopologyError
 
-from .. import Failure, require
+from .. import Failure, logs, require
 from ..applications import (PORTABLE, Catalog, Checkout, Endpoint, Fleet, Previews, Publishing,
                             Search)
 from ..applications.messaging import read_group
@@ -25,10 +25,10 @@ DATABASE_LIMITS = (f"0 evict none, {Previews.DB} evict all maxmemory {Previews.Q
 WARM_UP_SECONDS = 75
 
 
-def task(*guides: str, errors: tuple[str, ...] = ()):
-    """Declares a task, with the guides that describe it and the errors that it can cause."""
+def task(*guides: str, errors: tuple[str, ...] = (), warnings: tuple[str, ...] = ()):
+    """Declares a task, with its guides, and the client errors and log warnings that it can cause."""
     def declare(method):
-        method.guides, method.errors = list(guides), errors
+        method.guides, method.errors, method.warnings = list(guides), errors, warnings
         return method
 
     return declare
@@ -137,8 +137,6 @@ class Deployment:
                                lambda: cache_info(node)["used_memory"] < 1.1 * Previews.QUOTA_BYTES)
             else:
                 node.wait_for(master_link_status="up", replica_promotion_blocker="none")
-        for node in self.site.nodes:
-            require("panicked" not in node.log.read_text(), f"the log of {node} has a panic")
 
     def check_feed(self, node: Node) -> None:
         self.site.wait(f"the feed of {node} works", lambda: feed_info(node)["status"] == "ok")
@@ -208,7 +206,7 @@ class Deployment:
     def use_newer_commands(self) -> None:
         self.fleet.add([Publishing], self.endpoint())
 
-    @task("change-feeds")
+    @task("change-feeds", warnings=logs.NEW_FEED)
     def add_feed(self) -> None:
         """Follows the migration, because `tsubame import` refuses a target that has a feed."""
         self.configure_feed(Checkout.FEED)
@@ -253,7 +251,7 @@ class Deployment:
                 node.configure("maxmemory", self.settings["maxmemory"])
             self.fleet.work(3)
 
-    @task("security")
+    @task("security", warnings=logs.OLD_PASSWORD)
     def rotate_password(self) -> None:
         old, new = self.site.password, f"secret-{self.random.getrandbits(64):x}"
         self.change_default_user(f">{new}")
@@ -315,7 +313,7 @@ class Deployment:
         shutil.rmtree(site.directory / "nightly")
         self.rewrite_aof(primary)
 
-    @task("backup", "change-feeds", errors=("^BusyLoadingError",))
+    @task("backup", "change-feeds", errors=("^BusyLoadingError",), warnings=logs.NEW_FEED)
     def undo_flushall(self) -> None:
         """Restores the continuous backup. The applications then expect all of their writes."""
         site = self.site

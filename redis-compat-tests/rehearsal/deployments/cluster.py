@@ -5,6 +5,7 @@ Only a killed primary loses acknowledged writes, and only those that its replica
 
 import time
 
+from .. import logs
 from ..applications import Endpoint, Jobs, Previews
 from ..model import CLUSTER_DOWN, DEMOTED, DISCONNECTED, DISK_FULL, TRY_AGAIN
 from ..site import Node
@@ -89,7 +90,8 @@ class Cluster(Deployment):
             self.site.redis_cli("--cluster del-node", new[0].address, node.client.cluster("myid"))
         in_parallel(self.retire, old)
 
-    @task("moving", "moving-tls", "cluster", errors=FAILOVER)
+    @task("moving", "moving-tls", "cluster", errors=FAILOVER,
+          warnings=logs.CLUSTER_NODE_DOWN + logs.REMOVED)
     def migrate_from_redis(self) -> None:
         self.check_source()
         self.replace_by([self.new_node() for _ in range(self.SHARDS)])
@@ -98,7 +100,8 @@ class Cluster(Deployment):
                           *(node.address for node in replicas), "--shards", 0, expect="6 node(s)")
         self.nodes += replicas
 
-    @task("moving", errors=FAILOVER)
+    @task("moving", errors=FAILOVER,
+          warnings=logs.CLUSTER_NODE_DOWN + logs.REMOVED + logs.SHUTDOWN + logs.REDIS_REPLICA)
     def migrate_to_redis(self) -> None:
         self.remove_newer_applications()
         # A Redis cluster has only database 0.
@@ -107,7 +110,7 @@ class Cluster(Deployment):
                           "flushdb", expect="OK")
         self.replace_by([self.new_redis(**SETTINGS) for _ in range(self.SHARDS)])
 
-    @task("upgrades", errors=(*FAILOVER, UNREACHABLE))
+    @task("upgrades", errors=(*FAILOVER, UNREACHABLE), warnings=logs.CLUSTER_RESTART)
     def restart(self) -> None:
         # BullMQ 6.7 can close its blocking connection for good while all nodes are down.
         with self.fleet.stopped(self.endpoint, only=Jobs):
@@ -115,7 +118,7 @@ class Cluster(Deployment):
             in_parallel(Node.start, self.nodes)
             self.settle()
 
-    @task("upgrades", errors=FAILOVER)
+    @task("upgrades", errors=FAILOVER, warnings=logs.CLUSTER_NODE_DOWN + logs.SHUTDOWN)
     def rolling_restart(self) -> None:
         def restart(node: Node) -> None:
             node.shut_down()
@@ -130,13 +133,14 @@ class Cluster(Deployment):
         self.settle()
         self.site.redis_cli("--cluster check", self.nodes[0].address, expect="All 16384 slots")
 
-    @task("cluster", errors=(DEMOTED, TRY_AGAIN))
+    @task("cluster", errors=(DEMOTED, TRY_AGAIN), warnings=logs.CLUSTER_FAILOVER)
     def fail_over(self) -> None:
         old = self.primary()
         self.site.tsubame("cluster failover", self.nodes[0].address, old.address, expect="Promote")
         old.wait_for(role="slave")
 
-    @task("cluster", errors=FAILOVER)
+    @task("cluster", errors=FAILOVER,
+          warnings=logs.CLUSTER_NODE_DOWN + logs.KILLED + logs.LOST_WRITES)
     def kill_primary(self) -> None:
         node = self.primary()
         replica = self.replica_of(node)
@@ -150,7 +154,7 @@ class Cluster(Deployment):
         self.fleet.verify()
         node.start()
 
-    @task("persistence", errors=(DISK_FULL,))
+    @task("persistence", errors=(DISK_FULL,), warnings=logs.NO_SPACE)
     def fill_disk(self) -> None:
         node = self.primary()
         with node.full_disk():
@@ -158,14 +162,15 @@ class Cluster(Deployment):
             self.require_unhealthy(f"{node} refuses writes")
         node.wait_for(aof_last_write_status="ok")
 
-    @task("cluster", errors=(TRY_AGAIN,))
+    @task("cluster", errors=(TRY_AGAIN,), warnings=logs.UNCOVERED + logs.SLOTS_MOVE)
     def add_shard(self) -> None:
         new = [self.new_node(), self.new_node()]
         self.site.tsubame("cluster add-node", self.nodes[0].address,
                           *(node.address for node in new), expect="4 shard(s) and 8 node(s)")
         self.nodes += new
 
-    @task("cluster", errors=(DISCONNECTED, TRY_AGAIN, CLUSTER_DOWN))
+    @task("cluster", errors=(DISCONNECTED, TRY_AGAIN, CLUSTER_DOWN),
+          warnings=logs.CLUSTER_NODE_DOWN + logs.REMOVED + logs.SHUTDOWN)
     def remove_shard(self) -> None:
         shard = self.nodes[-2:]
         primary = next(filter(Node.is_primary, shard))

@@ -5,7 +5,7 @@ import subprocess
 
 from topology import HOST
 
-from .. import require
+from .. import logs, require
 from ..applications import Endpoint
 from ..applications.base import GROUP
 from ..model import DEMOTED, DISCONNECTED, NO_PRIMARY
@@ -58,7 +58,7 @@ class Group(Deployment):
         self.wait_for_successor(node)
         self.fleet.verify()
 
-    @task("replication-groups", "importing", "moving", "moving-tls")
+    @task("replication-groups", "importing", "moving", "moving-tls", warnings=logs.GROUP_START)
     def migrate_from_redis(self) -> None:
         self.check_source()
         site, old, source = self.site, self.nodes[0], self.source_options()
@@ -85,7 +85,7 @@ class Group(Deployment):
                     f"the import failed:\n{log.read_text()[-1500:]}")
         old.discard()
 
-    @task("moving", "reference/moving")
+    @task("moving", "reference/moving", warnings=logs.MEMBER_SHUTDOWN)
     def migrate_to_redis(self) -> None:
         self.remove_newer_applications()
         with self.fleet.stopped(self.endpoint):
@@ -97,32 +97,33 @@ class Group(Deployment):
             self.nodes = [new.start()]
             new.wait_for(loading=0)
 
-    @task("upgrades", errors=FAILOVER)
+    @task("upgrades", errors=FAILOVER, warnings=logs.MEMBER_SHUTDOWN)
     def restart(self) -> None:
         self.shut_down()
         in_parallel(Node.start, self.nodes)
 
-    @task("strong-consistency", errors=FAILOVER)
+    @task("strong-consistency", errors=FAILOVER, warnings=logs.MEMBER_SHUTDOWN + logs.SIGTERM)
     def rolling_restart(self) -> None:
         for node in self.random.sample(self.nodes, len(self.nodes)):
             node.shut_down(by_signal=True)
             self.wait_until_ready(node.start())
 
-    @task("replication-groups", errors=FAILOVER)
+    @task("replication-groups", errors=FAILOVER, warnings=logs.GROUP_FAILOVER)
     def fail_over(self) -> None:
         old = self.primary()
         self.site.documented("sentinel failover")
         self.sentinel(self.random.choice(self.nodes), "failover", "OK")
         self.wait_for_successor(old)
 
-    @task("replication-groups", errors=FAILOVER)
+    @task("replication-groups", errors=FAILOVER, warnings=logs.MEMBER_DOWN + logs.KILLED)
     def kill_primary(self) -> None:
         node = self.primary()
         node.kill()
         self.survive_without(node)
         node.start()
 
-    @task("persistence", errors=FAILOVER)
+    @task("persistence", errors=FAILOVER,
+          warnings=logs.MEMBER_DOWN + logs.KILLED + logs.NO_SPACE + logs.FATAL_AOF_ERROR)
     def fill_disk(self) -> None:
         node = self.primary()
         # With `appendfsync always`, a server exits if it cannot write its AOF.
@@ -134,14 +135,14 @@ class Group(Deployment):
             self.survive_without(node)
         node.start()
 
-    @task("replication-groups")
+    @task("replication-groups", warnings=logs.GROUP_JOIN)
     def add_member(self) -> None:
         self.nodes.append(node := self.new_node())
         self.site.tsubame("cluster add-node", self.nodes[0].address, node.address,
                           expect="4 node(s)")
         self.list_members()
 
-    @task("replication-groups", errors=FAILOVER)
+    @task("replication-groups", errors=FAILOVER, warnings=logs.MEMBER_SHUTDOWN + logs.REMOVED)
     def remove_member(self) -> None:
         node = self.random.choice(self.nodes[:-1])
         self.site.tsubame("cluster remove-node", self.nodes[-1].address, node.address,

@@ -1,5 +1,6 @@
 """One server with an AOF. No task loses an acknowledged write, because the machine never fails."""
 
+from .. import logs
 from ..model import DEMOTED, DISCONNECTED, DISK_FULL
 from ..site import Node
 from .base import Deployment, task
@@ -27,23 +28,23 @@ class Standalone(Deployment):
         self.fail_over()
         self.remove_replica()
 
-    @task("moving", "moving-tls", errors=SWITCH)
+    @task("moving", "moving-tls", errors=SWITCH, warnings=logs.ROLE_CHANGE)
     def migrate_from_redis(self) -> None:
         self.check_source()
         self.replace_by(self.new_node())
 
-    @task("moving", errors=SWITCH)
+    @task("moving", errors=SWITCH, warnings=logs.ROLE_CHANGE + logs.SHUTDOWN + logs.REDIS_REPLICA)
     def migrate_to_redis(self) -> None:
         self.remove_newer_applications()
         self.replace_by(self.new_redis())
 
-    @task("upgrades", errors=(DISCONNECTED,))
+    @task("upgrades", errors=(DISCONNECTED,), warnings=logs.SHUTDOWN)
     def restart(self) -> None:
         node = self.primary()
         node.shut_down()
         node.start()
 
-    @task("upgrades", errors=SWITCH)
+    @task("upgrades", errors=SWITCH, warnings=logs.ROLE_CHANGE + logs.SHUTDOWN)
     def rolling_restart(self) -> None:
         self.replace_by(self.new_node())
 
@@ -51,7 +52,7 @@ class Standalone(Deployment):
     def add_replica(self) -> None:
         self.attach(self.new_node())
 
-    @task("persistence", errors=SWITCH)
+    @task("persistence", errors=SWITCH, warnings=logs.ROLE_CHANGE)
     def fail_over(self) -> None:
         old, new = self.primary(), self.replica()
         old.cli("failover to", new.host, new.port)
@@ -59,18 +60,18 @@ class Standalone(Deployment):
         old.wait_for(role="slave", master_failover_state="no-failover")
         self.reconfigure_clients()
 
-    @task("upgrades")
+    @task("upgrades", warnings=logs.REPLICA_LEAVES + logs.SHUTDOWN)
     def remove_replica(self) -> None:
         self.retire(self.replica())
         self.primary().wait_for(connected_slaves=0)
 
-    @task("persistence", errors=(DISCONNECTED,))
+    @task("persistence", errors=(DISCONNECTED,), warnings=logs.KILLED)
     def kill_primary(self) -> None:
         node = self.primary()
         node.kill()
         node.start()
 
-    @task("persistence", errors=(DISK_FULL,))
+    @task("persistence", errors=(DISK_FULL,), warnings=logs.NO_SPACE)
     def fill_disk(self) -> None:
         node = self.primary()
         with node.full_disk():
