@@ -26,10 +26,12 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import network
+import replicated
 import topology
 
 HERE = Path(__file__).resolve().parent
@@ -43,7 +45,7 @@ MANY_WORKERS_CLIENT, MANY_WORKERS = "redis-py", ("--threads", "32")
 DEFAULT_MODES = ["single", "cluster", "traffic"]
 WITH_SENTINEL = [*DEFAULT_MODES, "sentinel"]
 WITH_FEED = [*WITH_SENTINEL, "feed"]
-ALL_MODES = [*DEFAULT_MODES, "recorded", "metrics", "limits", "sentinel", "feed"]
+ALL_MODES = [*DEFAULT_MODES, "recorded", "metrics", "limits", "locks", "sentinel", "feed"]
 
 
 @dataclass
@@ -96,6 +98,7 @@ CLIENTS = [
     java_client("jedis", WITH_FEED),
     java_client("lettuce", WITH_SENTINEL),
     java_client("redisson", ["single", "cluster", "sentinel"]),
+    java_client("redisson-3", ["locks"]),
     rust_client("redis-rs", WITH_SENTINEL),
     rust_client("fred"),
     # Applications.
@@ -131,13 +134,19 @@ class Results:
             print("        " + reason.replace("\n", "\n        "), flush=True)
 
 
+def sources(client: Client) -> dict[Path, Path]:
+    """Returns the program's own files and those in `shared/TOOL`, by their paths in the cached copy."""
+    roots = [HERE / "shared" / tool for tool in client.required_tools]
+    files = {path.relative_to(root): path for root in (*roots, HERE / "clients" / client.directory)
+             for path in sorted(root.rglob("*")) if path.is_file()}
+    return {relative: path for relative, path in files.items()
+            if relative.parts[0] not in ("node_modules", "target", "venv", "__pycache__")}
+
+
 def stage(client: Client, cache: Path) -> Path:
     """Copies the program into the cache. Skips unchanged files, so that builds stay incremental."""
-    source, target = HERE / "clients" / client.directory, cache / "clients" / client.directory
-    for path in source.rglob("*"):
-        relative = path.relative_to(source)
-        if path.is_dir() or relative.parts[0] in ("node_modules", "target", "venv", "__pycache__"):
-            continue
+    target = cache / "clients" / client.directory
+    for relative, path in sources(client).items():
         copy = target / relative
         if copy.exists() and copy.read_bytes() == path.read_bytes():
             continue
@@ -150,9 +159,8 @@ def stage(client: Client, cache: Path) -> Path:
 def install(client: Client, directory: Path) -> None:
     """Installs the program with its own package manager, unless the same sources are already installed."""
     state = hashlib.sha256()
-    for path in sorted((HERE / "clients" / client.directory).rglob("*")):
-        if path.is_file():
-            state.update(str(path.relative_to(HERE)).encode() + b"\0" + path.read_bytes())
+    for path in sources(client).values():
+        state.update(str(path.relative_to(HERE)).encode() + b"\0" + path.read_bytes())
     stamp = directory / f".installed-{client.name}"
     if stamp.exists() and stamp.read_text() == state.hexdigest():
         return
@@ -282,8 +290,7 @@ def metrics(client: Client, directory: Path, candidate_path: Path, results: Resu
     except topology.TopologyError as problem:
         results.report("FAILED", f"{client.name}: server startup", reason=str(problem))
     finally:
-        for server in servers:
-            server.stop()
+        topology.Topology(servers).stop()
 
 
 def limits(client: Client, directory: Path, candidate_path: Path, cache: Path, results: Results) -> None:
@@ -303,6 +310,25 @@ def limits(client: Client, directory: Path, candidate_path: Path, cache: Path, r
         results.report("FAILED", f"{client.name}: server startup", reason=str(problem))
     finally:
         pair.stop()
+
+
+def locks(client: Client, directory: Path, candidate_path: Path, results: Results) -> None:
+    """Runs a program that confirms its locks with WAITAOF in each deployment with replicas."""
+    for name, (mode, start) in replicated.DEPLOYMENTS.items():
+        title, started = f"{client.name} locks: {name}", time.monotonic()
+        if mode == "cluster" and topology.which("redis-cli") is None:
+            results.report("skipped", title, reason="redis-cli not found")
+            continue
+        try:
+            with ExitStack() as stack:
+                servers, ports = start(stack, candidate_path)
+                _, problem = run_program(client, directory, mode, *ports)
+                problem = "\n".join(servers.crash_reports()) or problem
+                if not problem and not count_calls(servers).get("waitaof"):
+                    problem = "the client did not send WAITAOF"
+        except (topology.TopologyError, subprocess.TimeoutExpired) as error:
+            problem = str(error)
+        results.report("FAILED" if problem else "ok", title, time.monotonic() - started, problem)
 
 
 METADATA = ["command", "cluster|slots", "cluster|shards", "cluster|nodes", "hello", "info"]
@@ -394,6 +420,10 @@ def main() -> int:
         for client, directory in ready:
             if "limits" in client.modes:
                 limits(client, directory, candidate_path, options.cache, results)
+    if "locks" in modes:
+        for client, directory in ready:
+            if "locks" in client.modes:
+                locks(client, directory, candidate_path, results)
     if "sentinel" in modes:
         run_sentinel(ready, candidate_path, options.cache, results)
     if "feed" in modes:

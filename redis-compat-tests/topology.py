@@ -1,7 +1,8 @@
 """Starts servers for the compatibility tests: one node, or a cluster created with redis-cli.
 
 This module is independent of the client programs. It stops every server that it starts, by PID, and removes
-its directory. If a server crashes, the end of its log is reported.
+its directory. If a server crashes, the end of its log is reported. Stopping a server fails if it has logged
+a protocol error on a link to another node, because no test here provokes one.
 """
 
 from __future__ import annotations
@@ -13,14 +14,25 @@ import socket
 import subprocess
 import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 HOST = "127.0.0.1"
 CLUSTER_BUS_OFFSET = 10_000
+TIMEOUT_SECONDS = 60
+PROTOCOL_ERROR = "Protocol error on the link"
 
 
 class TopologyError(Exception):
-    """A server did not start, or a cluster did not form."""
+    """A server did not start or logged a protocol error, or a cluster did not form."""
+
+
+def wait_until(what: str, condition, interval: float = 0.05, seconds: int = TIMEOUT_SECONDS) -> None:
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > deadline:
+            raise TopologyError(f"timed out after {seconds} s waiting until {what}")
+        time.sleep(interval)
 
 
 def free_port() -> int:
@@ -107,7 +119,11 @@ class Server:
             except subprocess.TimeoutExpired:
                 self.process.kill()
                 self.process.wait()
+        lines = self.log.read_text(errors="replace").splitlines() if self.log.exists() else []
         shutil.rmtree(self.directory, ignore_errors=True)
+        if errors := [line for line in lines if PROTOCOL_ERROR in line]:
+            raise TopologyError(f"the server {self.host}:{self.port} logged {len(errors)} "
+                                f"protocol error(s); the first:\n{errors[0]}")
 
 
 class Topology:
@@ -130,12 +146,35 @@ class Topology:
         return [f"the server on port {s.port} died; end of its log:\n{s.tail()}" for s in self.servers if s.has_exited()]
 
     def stop(self) -> None:
-        for server in self.servers:
-            server.stop()
+        with ExitStack() as stack:
+            for server in reversed(self.servers):
+                stack.callback(server.stop)
 
 
 def single(binary: Path, options: tuple[str, ...] = ()) -> Topology:
     return Topology([Server(binary, *options)])
+
+
+def group(stack: ExitStack, binary: Path, *options: str) -> tuple[list[Server], list[int]]:
+    """Starts the replication group `mymaster`. Returns its three members and their Sentinel ports."""
+    ports: set[int] = set()
+    while len(ports) < 6:
+        ports.add(free_port())
+    servers, sentinel_ports = [], [ports.pop() for _ in range(3)]
+    members = ",".join(f"{HOST}:{port}" for port in ports)
+    for port, sentinel_port in zip(ports, sentinel_ports):
+        servers.append(Server(binary, *options, "--group-name", "mymaster", "--group-members", members,
+                              "--sentinel-port", str(sentinel_port),
+                              "--cluster-bus-secret", "compat-tests", port=port))
+        kill_at_exit(stack, servers[-1])
+    return servers, sentinel_ports
+
+
+def kill_at_exit(stack: ExitStack, *servers: Server) -> None:
+    """A graceful shutdown would wait for the other nodes."""
+    for server in servers:
+        stack.callback(server.stop)
+        stack.callback(server.kill)
 
 
 def cluster(binary: Path, redis_cli: str, nodes: int = 3, replicas: int = 0, node_timeout_ms: int = 5000,
@@ -153,8 +192,7 @@ def cluster(binary: Path, redis_cli: str, nodes: int = 3, replicas: int = 0, nod
         wait_for_cluster(servers, nodes // (replicas + 1))
         run_redis_cli(redis_cli, ["--cluster", "check", addresses[0]])
     except BaseException:
-        for server in servers:
-            server.stop()
+        Topology(servers).stop()
         raise
     return Topology(servers)
 
