@@ -36,7 +36,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use super::deployment::{Addresses, Command, Router, command, redirection, text};
-use super::plan::{Feature, Plan};
+use super::plan::{Feature, Persistence, Plan};
 use super::{feed, pubsub, search, sketches, time_series, vector_set};
 use crate::support::Reply;
 
@@ -200,7 +200,14 @@ impl<'a> Workload<'a> {
             }
             15 if has(Feature::Streams) => self.consume_stream(group),
             16 if has(Feature::Hashes) && has(Feature::Expiry) => self.set_brief_elements(group),
-            17 => self.write_pipeline(group),
+            17 => {
+                self.write_pipeline(group);
+                if self.plan.persistence == Persistence::Aof("everysec") {
+                    // Frequent fsyncs make the workers leave their AOF writes to another thread.
+                    let wait = command!["WAITAOF", 1, 1, 1];
+                    self.router.send(self.router.owner(group), group, &[wait]);
+                }
+            }
             18 if has(Feature::SortedSets) && self.rng.random() => self.move_members(group),
             18 if has(Feature::ListMoves) => self.move_list_elements(group),
             19 if has(Feature::Streams) && has(Feature::StreamIds) => {
