@@ -114,20 +114,19 @@ impl Executor {
         }
     }
 
-    /// Holds the reply to a write command until the AOF has this executor's changes. Even a command
-    /// without effect must wait, because it may confirm the write of another client.
+    /// Returns the log offset that the AOF must have before a write command is acknowledged, or 0.
+    /// `offset_before` is the [`LogState::write_offset`] from before that command.
     #[inline]
-    pub(super) fn hold_replies_until_written(&mut self) {
+    pub fn offset_to_acknowledge(&mut self, offset_before: u64) -> u64 {
         // If all replies are held, each already waits for the changes that it reveals.
-        if self.has_unwritten_changes() && !self.server.engine.durable_offset.holds_replies() {
-            self.hold_replies_until(self.log.write_offset);
+        if !self.effects.log.is_enabled || self.server.engine.durable_offset.holds_replies() {
+            return 0;
         }
-    }
-
-    /// Returns `true` if the AOF may lack the log up to [`LogState::write_offset`].
-    #[inline]
-    pub fn has_unwritten_changes(&self) -> bool {
-        self.log.needs_aof_write
+        if self.log.write_offset == offset_before {
+            // A command without effect may confirm the write of a client on any worker.
+            self.claim_logged_writes();
+        }
+        self.log.write_offset
     }
 
     /// Holds the next replies until the log is durable up to `offset`.

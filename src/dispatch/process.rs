@@ -149,7 +149,8 @@ fn start_or_resume(call: &mut Call<'_>) -> Result<(), Stop> {
         }
     };
     if is_write {
-        executor.hold_replies_until_written();
+        let offset = executor.offset_to_acknowledge(offset_before);
+        executor.hold_replies_until(offset);
     }
     if client.blocked.is_some() {
         return Err(Stop::Wait(WaitReason::Blocked));

@@ -96,7 +96,8 @@ pub fn run_pipelined<'a>(
         client.write_offset = executor.log.write_offset;
     }
     if executor.transaction.must_finish() {
-        executor.hold_replies_until_written();
+        let offset = executor.offset_to_acknowledge(offset_before);
+        executor.hold_replies_until(offset);
     }
     executor.transaction.reset();
     executor.effects.locks.reset();

@@ -62,6 +62,8 @@ impl Round {
         executor.commit();
         if executor.log.write_offset != write_offset {
             client.write_offset = executor.log.write_offset;
+            // Backpressure: the log keeps these messages until the AOF has them.
+            self.pipelines[head.pipeline as usize].hold_offset = client.write_offset;
         }
         count
     }

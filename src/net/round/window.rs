@@ -204,8 +204,8 @@ impl Round {
         }
         if executor.server.engine.durable_offset.holds_replies() {
             self.record_hold_offsets(executor, first);
-        } else if executor.has_unwritten_changes() {
-            self.hold_writers(executor.log.write_offset, first);
+        } else if executor.effects.log.is_enabled {
+            self.hold_writers(executor, write_offset, first);
         }
         self.window.len()
     }
@@ -221,11 +221,12 @@ impl Round {
         }
     }
 
-    /// Holds the replies to the window's write commands until the AOF has the log up to `offset`.
-    fn hold_writers(&mut self, offset: u64, first: usize) {
+    /// Holds the replies to the window's write commands until the AOF has their changes.
+    fn hold_writers(&mut self, executor: &mut Executor, offset_before: u64, first: usize) {
         for (request, command) in self.requests[first..].iter().zip(&self.window) {
             if command.command.is_write() {
                 let pipeline = &mut self.pipelines[request.pipeline as usize];
+                let offset = executor.offset_to_acknowledge(offset_before);
                 pipeline.hold_offset = pipeline.hold_offset.max(offset);
             }
         }

@@ -9,7 +9,7 @@ use crate::support::{Client, Server, preload_faults, wait_until};
 
 const STRLEN_SCRIPT: &str = "EVAL return(redis.call('strlen',KEYS[1])) 1";
 
-/// Starts a server that calls fsync only on request. All its clients share one worker.
+/// Starts a server that calls fsync only on request. By default, it has one worker.
 fn start(options: &str) -> Server {
     let common = "--appendonly yes --appendfsync no --threads 1 --repl-diskless-sync-delay 0";
     let options = format!("{common} --enable-debug-command yes {options}");
@@ -111,10 +111,7 @@ fn only_writers_wait_while_an_fsync_blocks_the_file() {
         let mut writer = nodes[0].client();
         writer.send_raw(format!("{requests}\r\n").as_bytes()).expect("the server is running");
         writers.push(writer);
-        wait_until("the write has run", || {
-            let stats = info(control, "commandstats", &format!("cmdstat_{command}"));
-            stats.starts_with(&format!("calls={calls},"))
-        });
+        wait_for_calls(control, command, calls);
     }
     for node in &nodes {
         let reader = &mut node.client();
@@ -126,6 +123,19 @@ fn only_writers_wait_while_an_fsync_blocks_the_file() {
     fs::remove_file(nodes[0].dir().join("disk-hangs")).expect("the file exists");
     let replies = writers.iter_mut().map(|writer| writer.read().expect("a reply").to_string());
     assert_eq!(replies.collect::<Vec<_>>(), [":1", ":0", ":0", "+OK", "+OK", ":-1"]);
+}
+
+#[test]
+fn repeated_write_waits_for_the_original_on_any_worker() {
+    let nodes = [start("--threads 4")];
+    hang_fsync(&nodes);
+    create(&nodes[0], "disk-hangs");
+    let (control, mut writers) = (&mut nodes[0].client(), [(); 8].map(|()| nodes[0].client()));
+    for (calls, writer) in (1..).zip(&mut writers) {
+        writer.send(&["SADD", "set", "a"]).expect("the server is running");
+        wait_for_calls(control, "sadd", calls);
+    }
+    assert!(writers.iter().all(|writer| !writer.has_reply()));
 }
 
 #[test]
@@ -142,7 +152,7 @@ fn readers_of_other_keys_do_not_wait_for_the_disk_in_a_group() {
     });
     create(primary, "disk-hangs");
     writer.send(&["INCR", "a"]).expect("the server is running");
-    wait_until("the write has run", || !info(reader, "commandstats", "cmdstat_incr").is_empty());
+    wait_for_calls(reader, "incr", 1);
     read_other_key(reader);
     assert!(!writer.has_reply());
 }
@@ -151,4 +161,11 @@ fn read_other_key(reader: &mut Client) {
     let script = format!("{STRLEN_SCRIPT} other");
     assert_replies(reader, &[("STRLEN other", ":1"), (&script, ":1"), ("MULTI", "+OK")]);
     assert_replies(reader, &[("STRLEN other", "+QUEUED"), ("EXEC", "[:1]")]);
+}
+
+fn wait_for_calls(client: &mut Client, command: &str, calls: u32) {
+    wait_until("the command has run", || {
+        let stats = info(client, "commandstats", &format!("cmdstat_{command}"));
+        stats.starts_with(&format!("calls={calls},"))
+    });
 }
