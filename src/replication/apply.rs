@@ -484,6 +484,9 @@ impl Applier {
         if server.search.is_rebuilding() {
             args.extend(["INDEXING", "1"]);
         }
+        if server.is_group() && server.replication.has_non_member_replica() {
+            args.extend(["MESSAGES", "1"]);
+        }
         if let Some([offset, term, incarnation]) = &ack {
             args.extend(["COMMIT", offset, term, incarnation]);
         }

@@ -238,7 +238,9 @@ impl ReplicaFeed {
         let number = |index| args.get(index).and_then(parse_u64);
         let Some(offset) = number(2).filter(|_| args.is(1, "ack")) else { return };
         let replica = &self.replica;
-        replica.is_indexing.store(args.iter().any(|arg| arg == b"INDEXING"), Ordering::Release);
+        let has_option = |name: &[u8]| args.iter().any(|arg| arg == name);
+        replica.is_indexing.store(has_option(b"INDEXING"), Ordering::Release);
+        replica.has_non_member_replica.store(has_option(b"MESSAGES"), Ordering::Relaxed);
         replica.acked.fetch_max(offset, Ordering::AcqRel);
         if let Some(offset) = number(4).filter(|_| args.is(3, "fack")) {
             replica.acked_fsync.fetch_max(offset, Ordering::AcqRel);

@@ -17,7 +17,7 @@ use super::failover::FailoverDecision;
 use super::snapshots::SnapshotScheduler;
 use super::{feed, primary_link};
 use crate::dispatch::under_barrier;
-use crate::persistence::{Persistence, snapshot_size_estimate, spill_area};
+use crate::persistence::{Persistence, aof_lag_bytes, snapshot_size_estimate, spill_area};
 use crate::replication::abort_failover;
 use crate::replication::failover::{fail_over_to, failover_decision, set_failover_paused};
 use crate::replication::role::free_backlog;
@@ -35,6 +35,9 @@ const SPILL_RETRY_MS: u64 = 10_000;
 
 /// While the AOF cannot be written, published messages are logged until it is this far behind.
 const UNWRITTEN_BYTES_MAX: u64 = 32 << 20;
+
+/// For that purpose, a write counts as failed after this long.
+const HUNG_WRITE_MS: u64 = 2000;
 
 /// The maximum time spent sending the rest of the log to replicas at shutdown.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -125,8 +128,9 @@ impl ReplicationService {
                         let (replica, task) = feed::spawn(&self.server, &self.snapshots, *new);
                         self.feeds.push(ReplicaTask { replica, task, behind_since_ms: None });
                         // The task has not run yet, so the stream after its snapshot includes
-                        // published messages.
+                        // published messages. A member of a group asks its primary for them.
                         self.update_pubsub_propagation();
+                        self.server.replication.ack_request.notify_one();
                     }
                     Some(ServiceRequest::PrimaryChanged) => self.restart_primary_link(),
                     Some(ServiceRequest::ForceFailover(node)) => {
@@ -185,18 +189,23 @@ impl ReplicationService {
     }
 
     /// Decides whether published messages are propagated to replicas. In cluster mode the bus
-    /// delivers them. A group needs both, because any member may have a replica outside the bus.
+    /// delivers them. So it does in a group, except to replicas that are not members.
     fn update_pubsub_propagation(&self) {
         let Server { engine, status, is_cluster, .. } = &*self.server;
         let oplog = &engine.oplog;
         let persistence = Persistence::of(&self.server);
-        // A failing AOF makes the server refuse writes, but messages would still fill its queue.
-        let is_aof_full = status.is_rejecting(RejectReason::AofWriteFailed)
-            && oplog.end().saturating_sub(persistence.aof.written_offset()) > UNWRITTEN_BYTES_MAX;
+        // A failing or hung AOF stops the writers, but messages could still fill its queue.
+        let is_aof_full = aof_lag_bytes(&self.server) > UNWRITTEN_BYTES_MAX
+            && (status.is_rejecting(RejectReason::AofWriteFailed)
+                || persistence.aof.blocked_for_ms() > HUNG_WRITE_MS);
         if is_aof_full && oplog.logs_messages() {
             tracing::warn!("Not sending published messages to replicas until the AOF is writable");
         }
-        oplog.set_logs_messages(!self.feeds.is_empty() && !is_cluster && !is_aof_full);
+        let is_needed = match self.server.is_group() {
+            true => self.server.replication.has_non_member_replica(),
+            false => !self.feeds.is_empty() && !is_cluster,
+        };
+        oplog.set_logs_messages(is_needed && !is_aof_full);
     }
 
     /// Disconnects replicas that were killed, timed out or exceeded their output buffer limit.

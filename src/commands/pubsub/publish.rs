@@ -160,8 +160,10 @@ fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> Comman
         cx.reply.len_int(0);
         return Ok(());
     }
-    cx.ks.effects.log.push_message(cx.ks.db, [args.at(0), channel, payload]);
     let has_no_term = server.strong().is_some() && !server.engine.durable_offset.waits_for_commit();
+    if !has_no_term {
+        cx.ks.effects.log.push_message(cx.ks.db, [args.at(0), channel, payload]);
+    }
     let receivers = if has_no_term && cx.client.info.killed.load(Ordering::Acquire) {
         // A demotion may have discarded the writes that precede this message in its pipeline.
         0

@@ -186,8 +186,8 @@ fn recheck_channel_permissions(client: &mut Client, args: &Args<'_>, kind: Chann
 /// With strong consistency, events that follow a write stay pending. The write has no log offset
 /// yet that they could wait for.
 pub(crate) fn flush_pending_events(cx: &mut Cx<'_>) {
-    let must_wait =
-        cx.server.engine.durable_offset.waits_for_commit() && !cx.ks.effects.log.is_empty();
+    let has_writes = !cx.ks.effects.log.is_empty() && !cx.ks.effects.log.has_only_messages();
+    let must_wait = cx.server.engine.durable_offset.waits_for_commit() && has_writes;
     if !cx.can_block && !must_wait {
         cx.server.publish_events(&mut cx.ks.effects.events);
     }

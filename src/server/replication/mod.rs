@@ -213,6 +213,8 @@ pub struct Replica {
     pub(crate) is_loading: AtomicBool,
     /// Its last acknowledgement has said that it is building its search indexes.
     pub(crate) is_indexing: AtomicBool,
+    /// This member of a group forwards the stream to a server that is not a member.
+    pub(crate) has_non_member_replica: AtomicBool,
     /// The log from `sent` on is retained for this replica.
     pub(crate) retains_log: AtomicBool,
     /// The log offset up to which data has been sent.
@@ -254,6 +256,7 @@ impl Replica {
             state: AtomicU8::new(ReplicaState::WaitSnapshotStart as u8),
             acked: AtomicU64::new(0),
             acked_fsync: AtomicU64::new(0),
+            has_non_member_replica: AtomicBool::new(false),
             is_indexing: AtomicBool::new(false),
             last_input_ms: AtomicU64::new(tsubame_base::sys::monotonic_ms()),
             write_started_ms: AtomicU64::new(0),
@@ -681,6 +684,14 @@ impl Replication {
         let has_acked =
             |r: &&Arc<Replica>| r.state() == ReplicaState::Online && reached(r) >= offset;
         replicas.iter().filter(has_acked).count()
+    }
+
+    /// In a group, returns `true` if this node's stream reaches a server that is not a member.
+    pub fn has_non_member_replica(&self) -> bool {
+        let replicas = self.replicas.lock();
+        replicas
+            .iter()
+            .any(|it| it.node.is_none() || it.has_non_member_replica.load(Ordering::Relaxed))
     }
 
     /// Returns `true` if an online replica that sends acknowledgements has not acknowledged

@@ -54,3 +54,23 @@ fn messages_reach_members_and_attached_replicas_once_without_a_commit() {
     group.nodes[2].signal(Signal::CONT);
     assert_eq!(client.read().expect("the write commits").to_string(), ":1");
 }
+
+#[test]
+fn messages_are_logged_only_for_a_replica_that_is_not_a_member() {
+    let group = Group::start("--cluster-node-timeout 120000");
+    let client = &mut group.nodes[0].client();
+    send(client, &format!("PUBLISH news {}", "x".repeat(100_000)));
+    let offset: u64 = info(client, "replication", "master_repl_offset").parse().expect("a number");
+    assert!(offset < 100_000, "{offset}");
+    let attached = Server::start(&["--replicaof", "127.0.0.1", &group.nodes[1].port.to_string()]);
+    let subscriber = &mut attached.client();
+    send(subscriber, "SUBSCRIBE news");
+    wait_until("a message arrives", || {
+        send(client, "PUBLISH news hello");
+        subscriber.has_reply()
+    });
+    assert_eq!(
+        subscriber.read().expect("a message").to_string(),
+        r#"["message", "news", "hello"]"#
+    );
+}
