@@ -269,7 +269,10 @@ fn decode_extension(
             id().zip(ttl).map(|(node, ttl)| Extension::ForgottenNode { node, ttl })
         }
         3 => id().map(Extension::ShardId),
-        4 => text().map(Extension::ClientIpv4),
+        // Redis 8 uses this type for other data, which can begin like text.
+        4 => {
+            text().filter(|ip| ip.parse::<std::net::Ipv4Addr>().is_ok()).map(Extension::ClientIpv4)
+        }
         5 => text().map(Extension::ClientIpv6),
         6 => port().map(Extension::ClientPort),
         7 => port().map(Extension::ClientTlsPort),

@@ -61,6 +61,14 @@ fn valkey_ping_with_all_extensions_round_trips() {
 }
 
 #[test]
+fn extension_4_is_a_client_address_only_if_it_contains_one() {
+    let mut message = check_captured(include_bytes!("captured/ping_with_extensions.bin"));
+    let Body::Heartbeat { extensions, .. } = &mut message.body else { panic!("not a ping") };
+    *extensions = vec![Extension::Unknown { kind: 4, data: b"x\0binary".to_vec() }];
+    assert_eq!(Message::decode(&message.encode()).expect("valid packet").body, message.body);
+}
+
+#[test]
 fn valkey_pong_meet_fail_and_light_publish_round_trip() {
     let pong = check_captured(include_bytes!("captured/pong.bin"));
     assert_eq!(pong.body.kind(), Some(MessageType::Pong));
@@ -212,7 +220,7 @@ fn any_extension() -> impl Strategy<Value = Extension> {
         text().prop_map(Extension::HumanNodename),
         (any_id(), any::<u64>()).prop_map(|(node, ttl)| Extension::ForgottenNode { node, ttl }),
         any_id().prop_map(Extension::ShardId),
-        text().prop_map(Extension::ClientIpv4),
+        any::<std::net::Ipv4Addr>().prop_map(|ip| Extension::ClientIpv4(ip.to_string())),
         text().prop_map(Extension::ClientIpv6),
         any::<u16>().prop_map(Extension::ClientPort),
         any::<u16>().prop_map(Extension::ClientTlsPort),
