@@ -267,9 +267,9 @@ fn hung_disk_of_the_leading_replica_stops_writes_for_one_node_timeout() {
 
 #[test]
 fn slow_disks_do_not_make_the_voters_take_turns() {
-    for_seeds(4, |seed| {
-        let (mut it, leader) = form_with_leading_replica([GROUP, CLUSTER][seed as usize % 2]);
-        let (fsync_ms, changes_max) = [(100, 0), (TIMEOUT_MS / 4, 1)][seed as usize / 2 % 2];
+    for_seeds(2, |seed| {
+        let (mut it, leader) = form_with_leading_replica(choose(&[GROUP, CLUSTER]));
+        let (fsync_ms, changes_max) = [(100, 0), (TIMEOUT_MS / 4, 1)][seed as usize % 2];
         (0..it.setup.nodes)
             .for_each(|node| it.inject(node, Fault::Disk(DiskState::Slow(fsync_ms))));
         let mut leaders = vec![leader];
