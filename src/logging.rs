@@ -307,7 +307,7 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("tsubame-log-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("the temporary directory is writable");
         config.logfile.store(dir.join("a.log").into_os_string().into_encoded_bytes());
-        let log = LogLayer { config: config.clone(), syslog: None };
+        let log = LogLayer { config: config.clone() };
         let subscriber = tracing_subscriber::registry().with(log);
         tracing::subscriber::with_default(subscriber, || {
             tracing::info!(port = 7, "first");
