@@ -10,6 +10,10 @@ use crate::commands::{
 };
 use crate::persistence::Persistence;
 
+/// The timeouts of Redis expire up to this late, and clients depend on that: its replicas confirm
+/// an fsync about every 1,003 ms, and Redisson waits for 1,000. They cannot be prompted.
+const FOREIGN_REPLICA_GRACE_MS: u64 = 100;
+
 static WAIT: CommandSpec = CommandSpec {
     name: "wait",
     summary: "Blocks until enough replicas have acknowledged this connection's writes.",
@@ -96,6 +100,9 @@ fn waitaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
              are not propagated.",
         ));
     }
+    let has_grace = replicas > 0 && cx.server.replication.has_foreign_replica();
+    let grace_ms = if has_grace { FOREIGN_REPLICA_GRACE_MS } else { 0 };
+    let deadline_ms = deadline_ms.map(|it| it.saturating_add(grace_ms));
     let (offset, replicas) = (cx.client.write_offset, replicas as u64);
     wait_for_acks(cx, WaitTarget { offset, replicas, local: Some(local == 1) }, deadline_ms)
 }

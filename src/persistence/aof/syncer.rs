@@ -32,7 +32,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The fsync interval of `appendfsync everysec`.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The fsync interval while a client waits in `WAITAOF`.
+/// The shortest fsync interval while a client waits in `WAITAOF`.
 const REQUESTED_SYNC_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A group commit waits for more clients for at most the last fsync's duration divided by this.
@@ -184,7 +184,10 @@ impl AofSyncer {
         let interval = match self.server.config.appendfsync.get() {
             _ if !has_unsynced => return None,
             AppendFsync::Always => Duration::ZERO,
-            _ if is_requested && !has_failed => REQUESTED_SYNC_INTERVAL,
+            // An fsync may block the other writers, so they keep half of the time.
+            _ if is_requested && !has_failed => {
+                (2 * self.state.last_sync_duration).clamp(REQUESTED_SYNC_INTERVAL, SYNC_INTERVAL)
+            }
             AppendFsync::No if !has_failed => return None,
             AppendFsync::EverySec | AppendFsync::No => SYNC_INTERVAL,
         };

@@ -16,7 +16,7 @@ impl Server {
             self.cluster.is_some() && self.pause.is_active_for(PausePurpose::Failover, unix_ms());
         if !is_failing_over && self.pause.purpose() != Some(PausePurpose::SaveOrLoad) {
             let wants_fsync = self.replication.wants_fsync.swap(false, Ordering::AcqRel)
-                && self.replication.replicas.lock().iter().any(|replica| !replica.is_foreign);
+                && self.replication.replicas.lock().iter().any(|it| it.port != 0 && !it.is_foreign);
             let argument = if wants_fsync { "FSYNC" } else { "*" };
             self.broadcast_to_replicas(&["REPLCONF", "GETACK", argument]);
         }

@@ -686,6 +686,11 @@ impl Replication {
         replicas.iter().filter(has_acked).count()
     }
 
+    /// Returns `true` if a Redis or Valkey server replicates this one.
+    pub fn has_foreign_replica(&self) -> bool {
+        self.replicas.lock().iter().any(|replica| replica.is_foreign)
+    }
+
     /// In a group, returns `true` if this node's stream reaches a server that is not a member.
     pub fn has_non_member_replica(&self) -> bool {
         let replicas = self.replicas.lock();

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
@@ -435,6 +435,7 @@ fn killed_link_closes_immediately() {
 /// Returns the connection of a replica that has received its snapshot, or is about to.
 fn connect_as_replica(primary: &Server) -> Client {
     let mut link = primary.client();
+    link.call(&["REPLCONF", "listening-port", "1"]);
     link.send(&["PSYNC", "?", "-1"]).expect("the primary is running");
     wait_until("the replica is online", || replica_line(primary).contains("state=online"));
     link
@@ -451,6 +452,17 @@ fn acknowledgement_may_have_all_its_options() {
     let words = Vec::from_iter("REPLCONF ACK 777 FACK 777 INDEXING 1 COMMIT 777 1 1".split(' '));
     link.send(&words).expect("the link is up");
     wait_until("the offset is recorded", || replica_line(&primary).contains("offset=777,"));
+}
+
+/// A Redis replica confirms `WAITAOF 1 1 1000` a few milliseconds late, which its own primary accepts.
+#[test]
+fn waitaof_waits_longer_for_a_replica_that_cannot_be_prompted() {
+    let primary = Server::start(&[]);
+    let (_link, mut client) = (connect_as_replica(&primary), primary.client());
+    client.call(&["SET", "a", "1"]);
+    let started = Instant::now();
+    assert_eq!(client.call(&["WAITAOF", "0", "1", "20"]).to_string(), "[:0, :0]");
+    assert!(started.elapsed() >= Duration::from_millis(100));
 }
 
 #[test]
