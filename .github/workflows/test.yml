@@ -41,7 +41,7 @@ jobs:
       - id: list
         shell: bash
         run: |
-          suites=$(scripts/test --all --list | jq -Rnc '[inputs] - ["unit"]')
+          suites=$(bash scripts/test --all --list | jq -Rnc '[inputs] - ["unit"]')
           echo "suites=$suites" >>"$GITHUB_OUTPUT"
 
   # One job for each other suite of `scripts/test --all`.
