@@ -258,6 +258,8 @@ fn start_loading(
             });
             announce_ready(&server.config);
         }
+        // A requested shutdown is not a failure, even though it interrupts the load.
+        Err(error) if server.is_stopping() => tracing::info!("Loading was interrupted: {error}"),
         Err(error) => {
             // The callback runs only once, so this cannot fail.
             let _ = failed.set(error);
