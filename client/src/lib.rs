@@ -127,5 +127,8 @@ pub use slot::{SLOT_COUNT, Slot};
 pub use stats::Stats;
 pub use table::{CommandInfo, Flags, KeySpec, RequestPolicy, ResponsePolicy, lookup};
 pub use topology::{Kind, Node, Shard, Snapshot};
-pub use value::{Arg, ArgWriter, Args, FromReply, Many, One, ToArg, Tuple, Tuples, Value};
+pub use value::{
+    Arg, ArgWriter, Args, ExpiryOptions, FromReply, Many, Milliseconds, One, Seconds, ToArg, Tuple,
+    Tuples, Value,
+};
 pub use watch::Watch;

@@ -409,6 +409,7 @@ const VARIADIC_FORMS: &[&str] = &[
     "keys",
     "args",
     "filter",
+    "expiry",
     "items",
     "keys_n",
     "args_n",

@@ -161,7 +161,7 @@ commands! {
     /// client.client_pause(1).await?;
     /// # Ok(()) });
     /// ```
-    CLIENT_PAUSE client_pause(milliseconds: arg) -> ();
+    CLIENT_PAUSE client_pause(milliseconds: milliseconds) -> ();
     /// `CLIENT UNPAUSE`: Resumes clients that CLIENT PAUSE has paused.
     ///
     /// ```

@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 
-use super::commands;
+use super::{commands, options};
+use crate::Command;
 
 commands! {
     /// `GEOADD`: Adds members, given as longitude, latitude and name. Returns how many were new.
@@ -48,7 +49,7 @@ commands! {
     /// assert_eq!(client.geosearch("g", near).await?, ["Palermo"]);
     /// # Ok(()) });
     /// ```
-    GEOSEARCH geosearch<M>(key: key, query: args<M>) -> Vec<Bytes>;
+    GEOSEARCH geosearch<M>(key: key, query: args<M>) -> Vec<Bytes>, GeoSearchKind;
     /// `GEOSEARCHSTORE`: Stores the members in the area that `query` describes, and returns their number.
     ///
     /// ```
@@ -65,7 +66,7 @@ commands! {
     /// assert!(client.georadius("g", 13, 38, 100, "km").await?.is_empty());
     /// # Ok(()) });
     /// ```
-    GEORADIUS georadius(key: key, longitude: arg, latitude: arg, radius: arg, unit: arg) -> Vec<Bytes>;
+    GEORADIUS georadius(key: key, longitude: arg, latitude: arg, radius: arg, unit: arg) -> Vec<Bytes>, GeoSearchKind;
     /// `GEORADIUS_RO`: Works like GEORADIUS, but is read-only and can run on a replica.
     ///
     /// ```
@@ -73,7 +74,7 @@ commands! {
     /// assert!(client.georadius_ro("g", 13, 38, 100, "km").await?.is_empty());
     /// # Ok(()) });
     /// ```
-    GEORADIUS_RO georadius_ro(key: key, longitude: arg, latitude: arg, radius: arg, unit: arg) -> Vec<Bytes>;
+    GEORADIUS_RO georadius_ro(key: key, longitude: arg, latitude: arg, radius: arg, unit: arg) -> Vec<Bytes>, GeoSearchKind;
     /// `GEORADIUSBYMEMBER`: Returns the members within a radius of another member. Prefer GEOSEARCH.
     ///
     /// ```
@@ -82,7 +83,7 @@ commands! {
     /// assert_eq!(client.georadiusbymember("g", "Palermo", 1, "km").await?, ["Palermo"]);
     /// # Ok(()) });
     /// ```
-    GEORADIUSBYMEMBER georadiusbymember(key: key, member: arg, radius: arg, unit: arg) -> Vec<Bytes>;
+    GEORADIUSBYMEMBER georadiusbymember(key: key, member: arg, radius: arg, unit: arg) -> Vec<Bytes>, GeoSearchKind;
     /// `GEORADIUSBYMEMBER_RO`: Works like GEORADIUSBYMEMBER, but is read-only and can run on a replica.
     ///
     /// ```
@@ -91,5 +92,49 @@ commands! {
     /// assert_eq!(client.georadiusbymember_ro("g", "Palermo", 1, "km").await?.len(), 1);
     /// # Ok(()) });
     /// ```
-    GEORADIUSBYMEMBER_RO georadiusbymember_ro(key: key, member: arg, radius: arg, unit: arg) -> Vec<Bytes>;
+    GEORADIUSBYMEMBER_RO georadiusbymember_ro(key: key, member: arg, radius: arg, unit: arg) -> Vec<Bytes>, GeoSearchKind;
+}
+
+/// A longitude and a latitude.
+type Position = (f64, f64);
+
+options! {
+    /// Options of GEOSEARCH and the GEORADIUS commands.
+    GeoSearchKind;
+    /// ASC: Returns the nearest member first.
+    asc() => "ASC";
+    /// DESC: Returns the farthest member first.
+    desc() => "DESC";
+    /// COUNT: Returns at most `count` members.
+    count(count) => "COUNT";
+}
+
+impl<E> Command<Vec<Bytes>, GeoSearchKind, E> {
+    /// WITHDIST: Also returns the distances from the center, in the unit of the query.
+    pub fn withdist(mut self) -> Command<Vec<(Bytes, f64)>, GeoSearchKind, E> {
+        self.request.arg("WITHDIST");
+        self.as_()
+    }
+
+    /// WITHCOORD: Also returns the longitudes and latitudes.
+    pub fn withcoord(mut self) -> Command<Vec<(Bytes, Position)>, GeoSearchKind, E> {
+        self.request.arg("WITHCOORD");
+        self.as_()
+    }
+}
+
+impl<E> Command<Vec<(Bytes, f64)>, GeoSearchKind, E> {
+    /// WITHCOORD: Also returns the longitudes and latitudes.
+    pub fn withcoord(mut self) -> Command<Vec<(Bytes, f64, Position)>, GeoSearchKind, E> {
+        self.request.arg("WITHCOORD");
+        self.as_()
+    }
+}
+
+impl<E> Command<Vec<(Bytes, Position)>, GeoSearchKind, E> {
+    /// WITHDIST: Also returns the distances from the center, in the unit of the query.
+    pub fn withdist(mut self) -> Command<Vec<(Bytes, f64, Position)>, GeoSearchKind, E> {
+        self.request.arg("WITHDIST");
+        self.as_()
+    }
 }

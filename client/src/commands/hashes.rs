@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 
 use super::{commands, options};
+use crate::Command;
 
 commands! {
     /// `HSET`: Sets fields and returns how many were added.
@@ -138,7 +139,7 @@ commands! {
     /// assert!(client.hrandfield_count("h", 2).await?.is_empty());
     /// # Ok(()) });
     /// ```
-    HRANDFIELD hrandfield_count(key: key, count: arg) -> Vec<Bytes>;
+    HRANDFIELD hrandfield_count(key: key, count: arg) -> Vec<Bytes>, HrandfieldKind;
     /// `HSCAN`: Returns the next cursor and a batch of fields and values. The cursor is 0 when the scan is complete.
     ///
     /// ```
@@ -157,7 +158,7 @@ commands! {
     /// assert_eq!(client.hexpire("h", 60, "a").await?, [1]);
     /// # Ok(()) });
     /// ```
-    HEXPIRE hexpire<M>(key: key, seconds: arg, fields: fields<M>) -> Vec<i64>;
+    HEXPIRE hexpire<M>(key: key, seconds: ttl, fields: fields<M>) -> Vec<i64>;
     /// `HPEXPIRE`: Sets the time to live of fields in milliseconds.
     ///
     /// ```
@@ -165,7 +166,7 @@ commands! {
     /// assert_eq!(client.hpexpire("h", 60_000, "a").await?, [-2]);
     /// # Ok(()) });
     /// ```
-    HPEXPIRE hpexpire<M>(key: key, milliseconds: arg, fields: fields<M>) -> Vec<i64>;
+    HPEXPIRE hpexpire<M>(key: key, milliseconds: milliseconds, fields: fields<M>) -> Vec<i64>;
     /// `HEXPIREAT`: Sets the expiry time of fields as a Unix timestamp in seconds.
     ///
     /// ```
@@ -238,7 +239,7 @@ commands! {
     /// assert!(client.hgetex("h", ["EX", "60"], "a").await?[0].is_some());
     /// # Ok(()) });
     /// ```
-    HGETEX hgetex<M, N>(key: key, options: args<M>, fields: fields<N>) -> Vec<Option<Bytes>>;
+    HGETEX hgetex<M, N>(key: key, options: expiry<M>, fields: fields<N>) -> Vec<Option<Bytes>>, FieldExpiryKind;
     /// `HSETEX`: Sets fields, and their expiry according to `options`.
     ///
     /// ```
@@ -246,7 +247,7 @@ commands! {
     /// assert!(client.hsetex("h", ["EX", "60"], ("a", 1)).await?);
     /// # Ok(()) });
     /// ```
-    HSETEX hsetex<M, N>(key: key, options: args<M>, fields: fields_pairs<N>) -> bool;
+    HSETEX hsetex<M, N>(key: key, options: expiry<M>, fields: fields_pairs<N>) -> bool, FieldExpiryKind;
 }
 
 options! {
@@ -256,4 +257,34 @@ options! {
     matching(pattern) => "MATCH";
     /// COUNT: Examines about `count` elements per call.
     count(count) => "COUNT";
+}
+
+impl<E> Command<(u64, Vec<(Bytes, Bytes)>), ScanKind, E> {
+    /// NOVALUES: Returns only the field names of a hash.
+    pub fn novalues(mut self) -> Command<(u64, Vec<Bytes>), ScanKind, E> {
+        self.request.arg("NOVALUES");
+        self.as_()
+    }
+}
+
+options! {
+    /// Options of HRANDFIELD with a count.
+    HrandfieldKind;
+}
+
+impl<E> Command<Vec<Bytes>, HrandfieldKind, E> {
+    /// WITHVALUES: Also returns the values.
+    pub fn withvalues(mut self) -> Command<Vec<(Bytes, Bytes)>, HrandfieldKind, E> {
+        self.request.arg("WITHVALUES");
+        self.as_()
+    }
+}
+
+options! {
+    /// Options of HGETEX and HSETEX.
+    FieldExpiryKind;
+    /// EX: Sets the time to live in seconds or as a `Duration`.
+    ex(seconds: ex) =>;
+    /// PX: Sets the time to live in milliseconds or as a `Duration`.
+    px(milliseconds: milliseconds) => "PX";
 }

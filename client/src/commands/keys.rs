@@ -57,7 +57,7 @@ commands! {
     /// assert!(client.expire("k", 60).nx().await?);
     /// # Ok(()) });
     /// ```
-    EXPIRE expire(key: key, seconds: arg) -> bool, ExpireKind;
+    EXPIRE expire(key: key, seconds: ttl) -> bool, ExpireKind;
     /// `PEXPIRE`: Sets a key's time to live in milliseconds.
     ///
     /// ```
@@ -65,7 +65,7 @@ commands! {
     /// assert!(!client.pexpire("k", 60_000).await?);
     /// # Ok(()) });
     /// ```
-    PEXPIRE pexpire(key: key, milliseconds: arg) -> bool, ExpireKind;
+    PEXPIRE pexpire(key: key, milliseconds: milliseconds) -> bool, ExpireKind;
     /// `EXPIREAT`: Sets a key's expiry time as a Unix timestamp in seconds.
     ///
     /// ```
@@ -174,7 +174,7 @@ commands! {
     /// client.restore("copy", 0, dump).replace().await?;
     /// # Ok(()) });
     /// ```
-    RESTORE restore(key: key, milliseconds: arg, dump: arg) -> (), RestoreKind;
+    RESTORE restore(key: key, milliseconds: milliseconds, dump: arg) -> (), RestoreKind;
     /// `MIGRATE`: Moves a key to another server, with a timeout in milliseconds. The command is sent to an arbitrary primary unless `on` selects a node.
     ///
     /// ```
@@ -184,7 +184,7 @@ commands! {
     /// assert_eq!(other.client.get("k").await?.as_deref(), Some(&b"v"[..]));
     /// # Ok(()) });
     /// ```
-    MIGRATE migrate(host: arg, port: arg, key: arg, database: arg, milliseconds: arg) -> String, MigrateKind;
+    MIGRATE migrate(host: arg, port: arg, key: arg, database: arg, milliseconds: milliseconds) -> String, MigrateKind;
     /// `OBJECT ENCODING`: Returns the internal encoding of a value.
     ///
     /// ```
@@ -306,8 +306,8 @@ options! {
     replace() => "REPLACE";
     /// ABSTTL: Treats the time to live as a Unix timestamp in milliseconds.
     absttl() => "ABSTTL";
-    /// IDLETIME: Sets the key's idle time in seconds.
-    idletime(seconds) => "IDLETIME";
+    /// IDLETIME: Sets the key's idle time in seconds. A `Duration` is rounded up to seconds.
+    idletime(seconds: seconds) => "IDLETIME";
     /// FREQ: Sets the key's logarithmic access frequency counter.
     freq(frequency) => "FREQ";
 }

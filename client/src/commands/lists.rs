@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use super::{blocking_commands, commands, options};
+use crate::Command;
 
 commands! {
     /// `LPUSH`: Prepends elements to a list and returns its new length.
@@ -179,7 +180,7 @@ blocking_commands! {
     /// assert_eq!(job, "a");
     /// # Ok(()) });
     /// ```
-    BLPOP blpop<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes)>;
+    BLPOP blpop<M>(keys: keys<M>, seconds: decimal_seconds) -> Option<(Bytes, Bytes)>;
     /// `BRPOP`: Pops the last element of the first non-empty list and returns it with its key. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
@@ -187,7 +188,7 @@ blocking_commands! {
     /// assert!(client.blocking().brpop(["jobs"], 0.01).await?.is_none());
     /// # Ok(()) });
     /// ```
-    BRPOP brpop<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes)>;
+    BRPOP brpop<M>(keys: keys<M>, seconds: decimal_seconds) -> Option<(Bytes, Bytes)>;
     /// `BLMOVE`: Moves an element between two lists in the same slot. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
@@ -195,7 +196,7 @@ blocking_commands! {
     /// assert!(client.blocking().blmove("{l}1", "{l}2", "LEFT", "RIGHT", 0.01).await?.is_none());
     /// # Ok(()) });
     /// ```
-    BLMOVE blmove(from: key, to: key, from_end: arg, to_end: arg, seconds: arg) -> Option<Bytes>;
+    BLMOVE blmove(from: key, to: key, from_end: arg, to_end: arg, seconds: decimal_seconds) -> Option<Bytes>;
     /// `BRPOPLPUSH`: Moves the last element of a list to the head of another list. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
@@ -203,7 +204,7 @@ blocking_commands! {
     /// assert!(client.blocking().brpoplpush("{l}1", "{l}2", 0.01).await?.is_none());
     /// # Ok(()) });
     /// ```
-    BRPOPLPUSH brpoplpush(from: key, to: key, seconds: arg) -> Option<Bytes>;
+    BRPOPLPUSH brpoplpush(from: key, to: key, seconds: decimal_seconds) -> Option<Bytes>;
     /// `BLMPOP`: Pops an element from one end of the first non-empty list. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
@@ -211,7 +212,7 @@ blocking_commands! {
     /// assert!(client.blocking().blmpop(0.01, ["l"], "LEFT").await?.is_none());
     /// # Ok(()) });
     /// ```
-    BLMPOP blmpop<M>(seconds: arg, keys: keys_n<M>, end: arg) -> Option<(Bytes, Vec<Bytes>)>;
+    BLMPOP blmpop<M>(seconds: decimal_seconds, keys: keys_n<M>, end: arg) -> Option<(Bytes, Vec<Bytes>)>, CountKind;
 }
 
 options! {
@@ -228,4 +229,12 @@ options! {
     CountKind;
     /// COUNT: Returns at most `count` elements.
     count(count) => "COUNT";
+}
+
+impl<E> Command<Option<u64>, LposKind, E> {
+    /// COUNT: Returns the indexes of at most `count` matches, or of all matches if it is 0.
+    pub fn count(mut self, count: impl crate::Arg) -> Command<Vec<u64>, LposKind, E> {
+        self.request.parts([&"COUNT", &count]);
+        self.as_()
+    }
 }

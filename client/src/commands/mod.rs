@@ -46,6 +46,19 @@ pub use strings::*;
 pub use time_series::*;
 pub use vector_sets::*;
 
+/// [`Client::cmd`](crate::Client::cmd) as a detached command, for batches and transactions.
+///
+/// ```
+/// # tsubame_client_testing::with_server(async |client| {
+/// let mut batch = client.batch();
+/// let n = batch.push(tsubame_client::commands::cmd("INCR").key("n").as_::<i64>());
+/// assert_eq!(batch.run().await.take(n)?, 1);
+/// # Ok(()) });
+/// ```
+pub fn cmd(name: &str) -> crate::Command<crate::Value, crate::RawKind> {
+    crate::Command::new(crate::request::Request::raw(name), crate::Detached)
+}
+
 /// Declares commands as `NAME function(argument: form, …) -> Reply;`. A command with options ends
 /// in `-> Reply, Kind;`.
 ///
@@ -59,13 +72,17 @@ pub use vector_sets::*;
 /// * `keys_n`, `args_n`, `keyed_n`: like `keys`, `args` and `keyed`, preceded by their count.
 /// * `fields`, `fields_pairs`: `FIELDS`, a count, and then arguments or pairs.
 /// * `streams`: pairs of key and ID, written as `STREAMS`, all keys and then all IDs.
-/// * `group`, `block`: one argument preceded by `GROUP` or `BLOCK`.
+/// * `group`: one argument preceded by `GROUP`.
+/// * `milliseconds`, `seconds`, `decimal_seconds`, `ex`, `ttl`: a relative time, written by the
+///   `Request` method of that name.
+/// * `block`: `milliseconds` preceded by `BLOCK`.
+/// * `expiry`: [`ExpiryOptions`](crate::ExpiryOptions).
 /// * `after_options`: one argument that the command's options must precede.
 /// * `filter`, `items`: any number of arguments preceded by `FILTER` or `ITEMS`.
 /// * `trim`: a [`Trim`](crate::streams::Trim).
 ///
-/// Options are inserted before a `streams`, `filter`, `items` or `after_options` argument, and
-/// otherwise appended.
+/// Options are inserted before a `streams`, `filter`, `items`, `expiry` or `after_options`
+/// argument, and otherwise appended.
 macro_rules! commands {
     ($(
         $(#[doc = $doc:literal])+
@@ -156,17 +173,24 @@ macro_rules! form_type {
     (streams $m:ident) => { impl $crate::Tuples<2, $m> };
     (triples $m:ident) => { impl $crate::Tuples<3, $m> };
     (keyed_triples $m:ident) => { impl $crate::Tuples<3, $m> };
+    (expiry $m:ident) => { impl $crate::ExpiryOptions<$m> };
+    (block) => { impl $crate::Milliseconds };
+    (milliseconds) => { impl $crate::Milliseconds };
+    (seconds) => { impl $crate::Seconds };
+    (decimal_seconds) => { impl $crate::Seconds };
+    (ex) => { impl $crate::Seconds };
+    (ttl) => { impl $crate::Seconds };
     (vector) => { &[f32] };
     (trim) => { $crate::streams::Trim };
     ($form:ident $m:ident) => { impl $crate::Args<$m> };
-    ($form:ident) => { impl $crate::Arg };
+    ($($form:ident)?) => { impl $crate::Arg };
 }
 
 macro_rules! push_form {
     ($request:ident, $arg:ident, key) => {
         $request.key($arg)
     };
-    ($request:ident, $arg:ident, arg) => {
+    ($request:ident, $arg:ident $(, arg)?) => {
         $request.arg($arg)
     };
     ($request:ident, $arg:ident, keys) => {
@@ -259,15 +283,24 @@ macro_rules! push_form {
     };
     ($request:ident, $arg:ident, block) => {
         $request.arg("BLOCK");
-        $request.arg($arg);
+        $request.milliseconds($arg);
+    };
+    ($request:ident, $arg:ident, expiry) => {
+        $request.mark_options();
+        $crate::ExpiryOptions::for_each_option($arg, |option| $request.parts([option]));
+    };
+    ($request:ident, $arg:ident, $time:ident) => {
+        $request.$time($arg)
     };
 }
 
 /// Declares a command kind and its option methods, as `method(arguments) => "WORD";`. Each method
-/// adds the optional keyword and then its arguments.
+/// adds the optional keyword and then its arguments. An argument may name its form, as in
+/// [`commands`]. The default is `arg`.
 macro_rules! options {
     ($(#[doc = $kind_doc:literal])+ $kind:ident;
-     $($(#[doc = $doc:literal])+ $name:ident($($arg:ident),*) => $($word:literal)?;)*) => {
+     $($(#[doc = $doc:literal])+ $name:ident($($arg:ident $(: $form:ident)?),*)
+        => $($word:literal)?;)*) => {
         $(#[doc = $kind_doc])+
         #[derive(Debug)]
         pub enum $kind {}
@@ -275,10 +308,10 @@ macro_rules! options {
         impl<T, E> $crate::Command<T, $kind, E> {
             $(
                 $(#[doc = $doc])+
-                pub fn $name(mut self, $($arg: impl $crate::Arg),*) -> Self {
+                pub fn $name(mut self, $($arg: $crate::commands::form_type!($($form)?)),*) -> Self {
                     self.request.option(|request| {
                         $(request.arg($word);)?
-                        $(request.arg($arg);)*
+                        $($crate::commands::push_form!(request, $arg $(, $form)?);)*
                     });
                     self
                 }

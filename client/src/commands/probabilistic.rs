@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 
 use super::{commands, options};
-use crate::Value;
+use crate::{Command, Value};
 
 commands! {
     /// `BF.RESERVE`: Creates an empty Bloom filter.
@@ -311,7 +311,7 @@ commands! {
     /// assert_eq!(client.topk_list("t").await?, ["b", "a"]);
     /// # Ok(()) });
     /// ```
-    TOPK_LIST topk_list(key: key) -> Vec<Bytes>;
+    TOPK_LIST topk_list(key: key) -> Vec<Bytes>, TopkListKind;
     /// `TOPK.INFO`: Returns `k`, `width`, `depth` and `decay`.
     ///
     /// ```
@@ -516,4 +516,17 @@ options! {
     compression(level) => "COMPRESSION";
     /// OVERRIDE: Discards the observations of the destination of a merge.
     replace() => "OVERRIDE";
+}
+
+options! {
+    /// Options of TOPK.LIST.
+    TopkListKind;
+}
+
+impl<E> Command<Vec<Bytes>, TopkListKind, E> {
+    /// WITHCOUNT: Also returns the estimated counts.
+    pub fn withcount(mut self) -> Command<Vec<(Bytes, u64)>, TopkListKind, E> {
+        self.request.arg("WITHCOUNT");
+        self.as_()
+    }
 }

@@ -168,7 +168,7 @@ commands! {
     /// assert_eq!(client.ft_sugget("titles", "he").await?, Some(vec!["Heat".into()]));
     /// # Ok(()) });
     /// ```
-    FT_SUGGET ft_sugget(key: key, prefix: arg) -> Option<Vec<Bytes>>;
+    FT_SUGGET ft_sugget(key: key, prefix: arg) -> Option<Vec<Bytes>>, SuggetKind;
     /// `FT.SUGDEL`: Removes a string from a suggestion dictionary. Returns `true` if it existed.
     ///
     /// ```
@@ -263,7 +263,7 @@ options! {
     /// LANGUAGE: Selects the stemmer for the query.
     language(name) => "LANGUAGE";
     /// TIMEOUT: Limits the duration of the query.
-    timeout_ms(milliseconds) => "TIMEOUT";
+    timeout_ms(milliseconds: milliseconds) => "TIMEOUT";
     /// DIALECT: Selects the syntax. Parameters and vectors need at least 2.
     dialect(version) => "DIALECT";
 }
@@ -308,4 +308,21 @@ fn with_params<T, K, E>(
         command.request.arg(value);
     }
     command
+}
+
+options! {
+    /// Options of FT.SUGGET.
+    SuggetKind;
+    /// FUZZY: Also matches prefixes that differ by one character.
+    fuzzy() => "FUZZY";
+    /// MAX: Returns at most `count` completions.
+    max(count) => "MAX";
+}
+
+impl<E> Command<Option<Vec<Bytes>>, SuggetKind, E> {
+    /// WITHSCORES: Also returns the scores.
+    pub fn withscores(mut self) -> Command<Vec<(Bytes, f64)>, SuggetKind, E> {
+        self.request.arg("WITHSCORES");
+        self.as_()
+    }
 }

@@ -108,7 +108,7 @@ commands! {
     /// assert!(client.zrevrange("z", 0, -1).await?.is_empty());
     /// # Ok(()) });
     /// ```
-    ZREVRANGE zrevrange(key: key, start: arg, stop: arg) -> Vec<Bytes>;
+    ZREVRANGE zrevrange(key: key, start: arg, stop: arg) -> Vec<Bytes>, ScoresKind;
     /// `ZRANGEBYSCORE`: Returns the members in a range of scores.
     ///
     /// ```
@@ -132,7 +132,7 @@ commands! {
     /// assert!(client.zrangebylex("z", "-", "+").await?.is_empty());
     /// # Ok(()) });
     /// ```
-    ZRANGEBYLEX zrangebylex(key: key, min: arg, max: arg) -> Vec<Bytes>, LimitKind;
+    ZRANGEBYLEX zrangebylex(key: key, min: arg, max: arg) -> Vec<Bytes>, LexKind;
     /// `ZREVRANGEBYLEX`: Returns the members in a lexicographical range, in reverse order.
     ///
     /// ```
@@ -140,7 +140,7 @@ commands! {
     /// assert!(client.zrevrangebylex("z", "+", "-").await?.is_empty());
     /// # Ok(()) });
     /// ```
-    ZREVRANGEBYLEX zrevrangebylex(key: key, max: arg, min: arg) -> Vec<Bytes>, LimitKind;
+    ZREVRANGEBYLEX zrevrangebylex(key: key, max: arg, min: arg) -> Vec<Bytes>, LexKind;
     /// `ZRANK`: Returns the zero-based rank of a member, counted from the lowest score.
     ///
     /// ```
@@ -148,7 +148,7 @@ commands! {
     /// assert_eq!(client.zrank("z", "a").await?, None);
     /// # Ok(()) });
     /// ```
-    ZRANK zrank(key: key, member: arg) -> Option<u64>;
+    ZRANK zrank(key: key, member: arg) -> Option<u64>, ZrankKind;
     /// `ZREVRANK`: Returns the zero-based rank of a member, counted from the highest score.
     ///
     /// ```
@@ -156,7 +156,7 @@ commands! {
     /// assert_eq!(client.zrevrank("z", "a").await?, None);
     /// # Ok(()) });
     /// ```
-    ZREVRANK zrevrank(key: key, member: arg) -> Option<u64>;
+    ZREVRANK zrevrank(key: key, member: arg) -> Option<u64>, ZrankKind;
     /// `ZPOPMIN`: Removes and returns the member with the lowest score.
     ///
     /// ```
@@ -236,7 +236,7 @@ commands! {
     /// assert!(client.zrandmember_count("z", 2).await?.is_empty());
     /// # Ok(()) });
     /// ```
-    ZRANDMEMBER zrandmember_count(key: key, count: arg) -> Vec<Bytes>;
+    ZRANDMEMBER zrandmember_count(key: key, count: arg) -> Vec<Bytes>, ScoresKind;
     /// `ZUNION`: Returns the union of the sorted sets.
     ///
     /// ```
@@ -260,7 +260,7 @@ commands! {
     /// assert!(client.zdiff(["{z}1", "{z}2"]).await?.is_empty());
     /// # Ok(()) });
     /// ```
-    ZDIFF zdiff<M>(keys: keys_n<M>) -> Vec<Bytes>, ZdiffKind;
+    ZDIFF zdiff<M>(keys: keys_n<M>) -> Vec<Bytes>, ScoresKind;
     /// `ZINTERCARD`: Returns the size of the intersection of the sorted sets.
     ///
     /// ```
@@ -314,7 +314,7 @@ blocking_commands! {
     /// assert_eq!(popped.map(|(_, _, score)| score), Some(1.0));
     /// # Ok(()) });
     /// ```
-    BZPOPMIN bzpopmin<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes, f64)>;
+    BZPOPMIN bzpopmin<M>(keys: keys<M>, seconds: decimal_seconds) -> Option<(Bytes, Bytes, f64)>;
     /// `BZPOPMAX`: Pops the member with the highest score from the first non-empty sorted set. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
@@ -322,7 +322,7 @@ blocking_commands! {
     /// assert!(client.blocking().bzpopmax(["z"], 0.01).await?.is_none());
     /// # Ok(()) });
     /// ```
-    BZPOPMAX bzpopmax<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes, f64)>;
+    BZPOPMAX bzpopmax<M>(keys: keys<M>, seconds: decimal_seconds) -> Option<(Bytes, Bytes, f64)>;
     /// `BZMPOP`: Pops the lowest (`MIN`) or highest (`MAX`) member of the first non-empty sorted set. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
@@ -330,7 +330,7 @@ blocking_commands! {
     /// assert!(client.blocking().bzmpop(0.01, ["z"], "MIN").await?.is_none());
     /// # Ok(()) });
     /// ```
-    BZMPOP bzmpop<M>(seconds: arg, keys: keys_n<M>, which: arg) -> Option<(Bytes, Vec<(Bytes, f64)>)>;
+    BZMPOP bzmpop<M>(seconds: decimal_seconds, keys: keys_n<M>, which: arg) -> Option<(Bytes, Vec<(Bytes, f64)>)>, CountKind;
 }
 
 options! {
@@ -347,7 +347,7 @@ options! {
 }
 
 options! {
-    /// Options of ZRANGEBYSCORE and related commands.
+    /// Options of ZRANGEBYSCORE and ZREVRANGEBYSCORE.
     LimitKind;
     /// LIMIT: Skips `offset` elements and returns at most `count`.
     limit(offset, count) => "LIMIT";
@@ -370,8 +370,8 @@ impl<T, E> Command<T, ZcombineKind, E> {
 }
 
 options! {
-    /// Options of ZDIFF.
-    ZdiffKind;
+    /// Options of ZDIFF, ZRANDMEMBER and ZREVRANGE.
+    ScoresKind;
 }
 
 /// Implements WITHSCORES for the commands that support it.
@@ -386,4 +386,24 @@ macro_rules! withscores {
         }
     )*};
 }
-withscores!(ZrangeKind ZcombineKind ZdiffKind LimitKind);
+withscores!(ZrangeKind ZcombineKind ScoresKind LimitKind);
+
+options! {
+    /// Options of ZRANGEBYLEX and ZREVRANGEBYLEX.
+    LexKind;
+    /// LIMIT: Skips `offset` elements and returns at most `count`.
+    limit(offset, count) => "LIMIT";
+}
+
+options! {
+    /// Options of ZRANK and ZREVRANK.
+    ZrankKind;
+}
+
+impl<E> Command<Option<u64>, ZrankKind, E> {
+    /// WITHSCORE: Also returns the score.
+    pub fn withscore(mut self) -> Command<Option<(u64, f64)>, ZrankKind, E> {
+        self.request.arg("WITHSCORE");
+        self.as_()
+    }
+}

@@ -97,7 +97,7 @@ commands! {
     /// client.xclaim("x", "g", "c", 0, "1-1").await?;
     /// # Ok(()) });
     /// ```
-    XCLAIM xclaim<M>(key: key, group: arg, consumer: arg, idle_ms: arg, ids: args<M>) -> Vec<Entry>, XclaimKind;
+    XCLAIM xclaim<M>(key: key, group: arg, consumer: arg, idle_ms: milliseconds, ids: args<M>) -> Vec<Entry>, XclaimKind;
     /// `XAUTOCLAIM`: Scans for pending entries that have been idle for at least `idle_ms` milliseconds and transfers them to a consumer.
     ///
     /// ```
@@ -106,7 +106,7 @@ commands! {
     /// client.xautoclaim("x", "g", "c", 60_000, "0").count(10).await?;
     /// # Ok(()) });
     /// ```
-    XAUTOCLAIM xautoclaim(key: key, group: arg, consumer: arg, idle_ms: arg, start: arg) -> AutoClaim, XautoclaimKind;
+    XAUTOCLAIM xautoclaim(key: key, group: arg, consumer: arg, idle_ms: milliseconds, start: arg) -> AutoClaim, XautoclaimKind;
     /// `XPENDING`: Returns a summary of a group's pending entries.
     ///
     /// ```
@@ -268,7 +268,7 @@ options! {
     /// Options of XCLAIM.
     XclaimKind;
     /// IDLE: Sets the idle time of the entries, instead of resetting it to zero.
-    idle(milliseconds) => "IDLE";
+    idle(milliseconds: milliseconds) => "IDLE";
     /// TIME: Sets the time of the last delivery, as a Unix time.
     time(unix_milliseconds) => "TIME";
     /// RETRYCOUNT: Sets the delivery count.
@@ -306,7 +306,7 @@ options! {
     /// Options of the extended form of XPENDING.
     XpendingKind;
     /// IDLE: Returns only the entries that have been idle for at least this time.
-    idle(milliseconds) => "IDLE";
+    idle(milliseconds: milliseconds) => "IDLE";
 }
 
 impl<T, E> Command<T, XpendingKind, E> {

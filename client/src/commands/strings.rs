@@ -109,7 +109,7 @@ commands! {
     /// client.setex("k", 60, "v").await?;
     /// # Ok(()) });
     /// ```
-    SETEX setex(key: key, seconds: arg, value: arg) -> ();
+    SETEX setex(key: key, seconds: ttl, value: arg) -> ();
     /// `PSETEX`: Sets the value of a key with a time to live in milliseconds.
     ///
     /// ```
@@ -117,7 +117,7 @@ commands! {
     /// client.psetex("k", 60_000, "v").await?;
     /// # Ok(()) });
     /// ```
-    PSETEX psetex(key: key, milliseconds: arg, value: arg) -> ();
+    PSETEX psetex(key: key, milliseconds: milliseconds, value: arg) -> ();
     /// `INCR`: Increments an integer by one and returns the new value.
     ///
     /// ```
@@ -288,10 +288,10 @@ commands! {
 options! {
     /// Options of SET.
     SetKind;
-    /// EX: Sets the time to live in seconds.
-    ex(seconds) => "EX";
-    /// PX: Sets the time to live in milliseconds.
-    px(milliseconds) => "PX";
+    /// EX: Sets the time to live in seconds or as a `Duration`.
+    ex(seconds: ex) =>;
+    /// PX: Sets the time to live in milliseconds or as a `Duration`.
+    px(milliseconds: milliseconds) => "PX";
     /// EXAT: Sets the expiry time as a Unix timestamp in seconds.
     exat(seconds) => "EXAT";
     /// PXAT: Sets the expiry time as a Unix timestamp in milliseconds.
@@ -311,10 +311,10 @@ options! {
 options! {
     /// Options of GETEX.
     GetExKind;
-    /// EX: Sets the time to live in seconds.
-    ex(seconds) => "EX";
-    /// PX: Sets the time to live in milliseconds.
-    px(milliseconds) => "PX";
+    /// EX: Sets the time to live in seconds or as a `Duration`.
+    ex(seconds: ex) =>;
+    /// PX: Sets the time to live in milliseconds or as a `Duration`.
+    px(milliseconds: milliseconds) => "PX";
     /// EXAT: Sets the expiry time as a Unix timestamp in seconds.
     exat(seconds) => "EXAT";
     /// PXAT: Sets the expiry time as a Unix timestamp in milliseconds.
@@ -330,10 +330,10 @@ options! {
     nx() => "NX";
     /// XX: Sets the keys only if all of them exist.
     xx() => "XX";
-    /// EX: Sets the time to live in seconds.
-    ex(seconds) => "EX";
-    /// PX: Sets the time to live in milliseconds.
-    px(milliseconds) => "PX";
+    /// EX: Sets the time to live in seconds or as a `Duration`.
+    ex(seconds: ex) =>;
+    /// PX: Sets the time to live in milliseconds or as a `Duration`.
+    px(milliseconds: milliseconds) => "PX";
     /// EXAT: Sets the expiry time as a Unix timestamp in seconds.
     exat(seconds) => "EXAT";
     /// PXAT: Sets the expiry time as a Unix timestamp in milliseconds.

@@ -181,13 +181,13 @@ options! {
     /// Options of the commands that create or change a series.
     TsWriteKind;
     /// RETENTION: Removes samples that are this much older than the newest one.
-    retention(milliseconds) => "RETENTION";
+    retention(milliseconds: milliseconds) => "RETENTION";
     /// CHUNK_SIZE: Sets the size of a chunk in bytes.
     chunk_size(bytes) => "CHUNK_SIZE";
     /// DUPLICATE_POLICY: `block`, `first`, `last`, `min`, `max` or `sum`.
     duplicate_policy(policy) => "DUPLICATE_POLICY";
     /// IGNORE: Drops a sample that is this close to the last one, under the policy `last`.
-    ignore(milliseconds, value) => "IGNORE";
+    ignore(milliseconds: milliseconds, value) => "IGNORE";
     /// ON_DUPLICATE (TS.ADD): Overrides the duplicate policy for this sample.
     on_duplicate(policy) => "ON_DUPLICATE";
     /// TIMESTAMP (TS.INCRBY, TS.DECRBY): Sets the timestamp instead of the current time.
@@ -210,7 +210,7 @@ options! {
     /// ALIGN: Starts a bucket at this timestamp, `start` or `end`.
     align(timestamp) => "ALIGN";
     /// AGGREGATION: Returns one value for each bucket, such as its `avg` or `max`. For a list such as `min,max`, read the result as `Buckets`.
-    aggregation(aggregator, milliseconds) => "AGGREGATION";
+    aggregation(aggregator, milliseconds: milliseconds) => "AGGREGATION";
     /// BUCKETTIMESTAMP: Reports the `start`, `mid` or `end` of a bucket.
     bucket_timestamp(point) => "BUCKETTIMESTAMP";
     /// EMPTY: Includes empty buckets. It must follow `aggregation` or `bucket_timestamp`.
@@ -223,7 +223,7 @@ options! {
     /// Options of TS.CREATERULE.
     TsRuleKind;
     /// AGGREGATION: Sets the aggregator and the duration of a bucket.
-    aggregation(aggregator, milliseconds) => "AGGREGATION";
+    aggregation(aggregator, milliseconds: milliseconds) => "AGGREGATION";
     /// Starts a bucket at this timestamp. It must follow `aggregation`.
     align(timestamp) =>;
 }

@@ -41,12 +41,6 @@ impl<T: DeserializeOwned> FromReply for Json<T> {
     }
 }
 
-impl<T: DeserializeOwned> FromReply for Vec<Json<T>> {
-    fn from_reply(reply: Value) -> Result<Self> {
-        Vec::<Value>::from_reply(reply)?.into_iter().map(Json::from_reply).collect()
-    }
-}
-
 impl<T: Serialize> Serialize for Json<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_newtype_struct(JSON_NEWTYPE, &self.0)

@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::replicas::ReadFrom;
 use crate::slot::Slot;
-use crate::value::{Arg, FromReply};
+use crate::value::{Arg, Args, FromReply};
 
 /// Marks a command that is not bound to a client. See [`crate::commands`] and [`crate::Batch`].
 ///
@@ -224,6 +224,30 @@ impl<T, E> Command<T, RawKind, E> {
     /// ```
     pub fn arg(mut self, arg: impl Arg) -> Self {
         self.request.arg(arg);
+        self
+    }
+
+    /// Appends each key of a list. The keys determine the node that receives the command.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// client.cmd("DEL").keys(["a", "b"]).await?;
+    /// # Ok(()) });
+    /// ```
+    pub fn keys<M>(mut self, keys: impl Args<M>) -> Self {
+        keys.each().for_each(|key| self.request.key(key));
+        self
+    }
+
+    /// Appends each argument of a list.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// client.cmd("RPUSH").key("l").args(["a", "b"]).await?;
+    /// # Ok(()) });
+    /// ```
+    pub fn args<M>(mut self, args: impl Args<M>) -> Self {
+        args.each().for_each(|arg| self.request.arg(arg));
         self
     }
 }

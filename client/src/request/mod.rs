@@ -7,6 +7,7 @@ mod command;
 mod fanout;
 mod pending;
 mod retry;
+mod time;
 
 use std::time::Duration;
 

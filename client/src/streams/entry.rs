@@ -34,11 +34,9 @@ impl FromReply for Entry {
         let (id, fields) = FromReply::from_reply(reply)?;
         Ok(Self { id, fields })
     }
-}
 
-/// Skips null elements, which `XCLAIM` and `XAUTOCLAIM` return for deleted entries in Redis 6.
-impl FromReply for Vec<Entry> {
-    fn from_reply(reply: Value) -> Result<Self> {
+    /// Skips null elements, which `XCLAIM` and `XAUTOCLAIM` return for deleted entries in Redis 6.
+    fn vec_from_reply(reply: Value) -> Result<Vec<Self>> {
         Ok(Vec::<Option<Entry>>::from_reply(reply)?.into_iter().flatten().collect())
     }
 }

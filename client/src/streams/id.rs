@@ -74,12 +74,6 @@ impl FromReply for StreamId {
     }
 }
 
-impl FromReply for Vec<StreamId> {
-    fn from_reply(reply: Value) -> Result<Self> {
-        Vec::<Value>::from_reply(reply)?.into_iter().map(StreamId::from_reply).collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -108,18 +108,6 @@ impl FromReply for ConsumerInfo {
     }
 }
 
-impl FromReply for Vec<GroupInfo> {
-    fn from_reply(reply: Value) -> Result<Self> {
-        Vec::<Value>::from_reply(reply)?.into_iter().map(GroupInfo::from_reply).collect()
-    }
-}
-
-impl FromReply for Vec<ConsumerInfo> {
-    fn from_reply(reply: Value) -> Result<Self> {
-        Vec::<Value>::from_reply(reply)?.into_iter().map(ConsumerInfo::from_reply).collect()
-    }
-}
-
 /// Reads a map by field name.
 struct InfoFields(HashMap<Bytes, Value>);
 

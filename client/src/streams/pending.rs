@@ -74,16 +74,7 @@ impl FromReply for PendingEntry {
     }
 }
 
-impl FromReply for Vec<PendingEntry> {
-    fn from_reply(reply: Value) -> Result<Self> {
-        Vec::<Value>::from_reply(reply)?.into_iter().map(PendingEntry::from_reply).collect()
-    }
-}
-
-impl<T> FromReply for AutoClaim<T>
-where
-    Vec<T>: FromReply,
-{
+impl<T: FromReply> FromReply for AutoClaim<T> {
     fn from_reply(reply: Value) -> Result<Self> {
         let mut reply = Elements::new(reply)?;
         let cursor: StreamId = reply.take()?;

@@ -1,8 +1,12 @@
 //! Converts Rust values to command arguments.
 
 use std::borrow::Cow;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::num::NonZero;
+use std::rc::Rc;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::request::Body;
 
@@ -55,8 +59,11 @@ impl<'a> ArgWriter<'a> {
     }
 }
 
-/// A type that can be used as a command argument. It is implemented for strings, byte strings and
-/// numbers, and you can implement it for your own types.
+/// A type that can be used as a command argument. It is implemented for strings, byte strings,
+/// numbers, IP addresses and `bool` (as 1 or 0), and you can implement it for your own types.
+///
+/// A `Duration` is accepted only where its unit is known. See [`Seconds`](super::Seconds) and
+/// [`Milliseconds`](super::Milliseconds).
 ///
 /// ```
 /// use tsubame_client::{ArgWriter, ToArg};
@@ -90,7 +97,8 @@ pub trait ToArg {
 /// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be used as a command argument",
-    note = "arguments are strings, byte strings, numbers and other types that implement `ToArg`"
+    note = "arguments are strings, byte strings, numbers and other types that implement `ToArg`",
+    note = "a `Duration` is accepted only by parameters that take a relative time"
 )]
 pub trait Arg {
     #[doc(hidden)]
@@ -115,11 +123,16 @@ impl Arg for &u8 {
     }
 }
 
-impl<T: ToArg + ?Sized> ToArg for &T {
-    fn write_arg(&self, out: ArgWriter<'_>) {
-        (**self).write_arg(out);
-    }
+macro_rules! pointers {
+    ($($t:ty),*) => {$(
+        impl<T: ToArg + ?Sized> ToArg for $t {
+            fn write_arg(&self, out: ArgWriter<'_>) {
+                (**self).write_arg(out);
+            }
+        }
+    )*};
 }
+pointers!(&T, &mut T, Box<T>, Rc<T>, Arc<T>);
 
 macro_rules! as_bytes {
     ($($t:ty),*) => {$(
@@ -130,7 +143,7 @@ macro_rules! as_bytes {
         }
     )*};
 }
-as_bytes!([u8], Vec<u8>, Bytes);
+as_bytes!([u8], Vec<u8>, Bytes, BytesMut);
 
 impl ToArg for str {
     fn write_arg(&self, out: ArgWriter<'_>) {
@@ -166,6 +179,40 @@ macro_rules! integers {
     )*};
 }
 integers!(i8, i16, i32, i64, isize, u16, u32, u64, usize, i128, u128);
+
+macro_rules! non_zero {
+    ($($t:ty),*) => {$(
+        impl ToArg for NonZero<$t> {
+            fn write_arg(&self, out: ArgWriter<'_>) {
+                self.get().write(out);
+            }
+        }
+    )*};
+}
+non_zero!(i8, i16, i32, i64, isize, u8, u16, u32, u64, usize, i128, u128);
+
+macro_rules! as_text {
+    ($($t:ty),*) => {$(
+        impl ToArg for $t {
+            fn write_arg(&self, out: ArgWriter<'_>) {
+                out.bytes(self.to_string().as_bytes());
+            }
+        }
+    )*};
+}
+as_text!(IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr);
+
+impl ToArg for bool {
+    fn write_arg(&self, out: ArgWriter<'_>) {
+        out.bytes(if *self { b"1" } else { b"0" });
+    }
+}
+
+impl ToArg for char {
+    fn write_arg(&self, out: ArgWriter<'_>) {
+        out.bytes(self.encode_utf8(&mut [0; 4]).as_bytes());
+    }
+}
 
 impl ToArg for f64 {
     fn write_arg(&self, out: ArgWriter<'_>) {

@@ -1,7 +1,8 @@
 //! Converts replies to Rust types.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, Hash};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -13,9 +14,11 @@ use crate::error::{Error, Result, ServerError};
 /// * `Option<T>` converts null to `None`.
 /// * Collections accept arrays and sets, and convert null to an empty collection. `Vec<u8>` is an
 ///   exception: it accepts a string.
-/// * Maps accept RESP3 maps, flat arrays of alternating keys and values, and arrays of pairs.
+/// * Maps and `Vec<(A, B)>` accept RESP3 maps, flat arrays of alternating keys and values, and
+///   arrays of pairs.
 /// * Tuples accept arrays of the same length.
 /// * Numbers are also parsed from strings.
+/// * Integers accept a double, such as a score, if it is a whole number within their range.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -38,6 +41,12 @@ pub trait FromReply: Sized {
     #[doc(hidden)]
     fn is_absent(reply: &Value) -> bool {
         matches!(reply, Value::Null)
+    }
+
+    /// Converts `reply` to `Vec<Self>`. Types that are not read element by element override it.
+    #[doc(hidden)]
+    fn vec_from_reply(reply: Value) -> Result<Vec<Self>> {
+        into_elements(reply)?.into_iter().map(Self::from_reply).collect()
     }
 }
 
@@ -73,12 +82,6 @@ impl FromReply for Bytes {
     }
 }
 
-impl FromReply for Vec<u8> {
-    fn from_reply(reply: Value) -> Result<Self> {
-        Bytes::from_reply(reply).map(Vec::from)
-    }
-}
-
 impl FromReply for String {
     fn from_reply(reply: Value) -> Result<Self> {
         String::from_utf8(Vec::from_reply(reply)?)
@@ -103,21 +106,34 @@ impl FromReply for bool {
 }
 
 macro_rules! integers {
-    ($($t:ty),*) => {$(
+    ($($t:ty $({ $extra:item })?),*) => {$(
         impl FromReply for $t {
             fn from_reply(reply: Value) -> Result<Self> {
                 let n = match &reply {
                     Value::Int(n) => <$t>::try_from(*n).ok(),
+                    Value::Double(n) => whole_number(*n).and_then(|n| <$t>::try_from(n).ok()),
                     Value::Bool(yes) => Some(<$t>::from(*yes)),
                     Value::Error(error) => return Err(Error::Server(error.clone())),
                     other => other.as_str().and_then(|text| text.parse().ok()),
                 };
                 n.map_or_else(|| mismatch(concat!("an integer (", stringify!($t), ")"), &reply), Ok)
             }
+
+            $($extra)?
         }
     )*};
 }
-integers!(i8, i16, i32, i64, isize, u8, u16, u32, u64, usize);
+integers!(i8, i16, i32, i64, isize, u16, u32, u64, usize, i128, u128);
+integers!(u8 {
+    fn vec_from_reply(reply: Value) -> Result<Vec<Self>> {
+        Bytes::from_reply(reply).map(Vec::from)
+    }
+});
+
+/// Converts `n` to an integer if the conversion is exact.
+fn whole_number(n: f64) -> Option<i128> {
+    (n.fract() == 0.0 && n.abs() < i128::MAX as f64).then_some(n as i128)
+}
 
 impl FromReply for f64 {
     fn from_reply(reply: Value) -> Result<Self> {
@@ -130,6 +146,18 @@ impl FromReply for f64 {
                 _ => mismatch("a number", other),
             },
         }
+    }
+}
+
+/// Rounds to the nearest `f32`. A finite number that is too large is an error.
+impl FromReply for f32 {
+    fn from_reply(reply: Value) -> Result<Self> {
+        let wide = f64::from_reply(reply)?;
+        let narrow = wide as f32;
+        if wide.is_finite() && narrow.is_infinite() {
+            return mismatch("a number in the range of f32", &Value::Double(wide));
+        }
+        Ok(narrow)
     }
 }
 
@@ -186,62 +214,35 @@ fn into_pairs(reply: Value) -> Result<Vec<(Value, Value)>> {
     Ok(pairs)
 }
 
-macro_rules! collections {
-    ($($t:ident: $($bound:ident)+),*) => {$(
-        impl<T: FromReply $(+ $bound)+> FromReply for $t<T> {
+impl<T: FromReply> FromReply for Vec<T> {
+    fn from_reply(reply: Value) -> Result<Self> {
+        T::vec_from_reply(reply)
+    }
+}
+
+/// Implements `FromReply` for types that are converted from another reply type.
+macro_rules! converted {
+    ($($(@$item:ident)? [$t:ty] from $source:ty;)*) => {$(
+        impl$(<$item: FromReply>)? FromReply for $t {
             fn from_reply(reply: Value) -> Result<Self> {
-                into_elements(reply)?.into_iter().map(T::from_reply).collect()
+                <$source>::from_reply(reply).map(Self::from)
             }
         }
     )*};
 }
-collections!(BTreeSet: Ord);
-
-/// Implements `FromReply` for `Vec<T>` from an array. `u8` is excluded, because `Vec<u8>` is read
-/// from a string.
-macro_rules! vec_of {
-    ($($t:ty),*) => {$(
-        impl FromReply for Vec<$t> {
-            fn from_reply(reply: Value) -> Result<Self> {
-                into_elements(reply)?.into_iter().map(<$t>::from_reply).collect()
-            }
-        }
-    )*};
+converted! {
+    [Box<str>] from String;
+    [Arc<str>] from String;
+    @T [Box<[T]>] from Vec<T>;
+    @T [Arc<[T]>] from Vec<T>;
+    @T [VecDeque<T>] from Vec<T>;
 }
-vec_of!(Value, Bytes, String, Vec<u8>, bool, i8, i16, i32, i64, isize, u16, u32, u64, usize, f64);
 
-impl<T: FromReply> FromReply for Vec<Option<T>> {
+impl<T: FromReply + Ord> FromReply for BTreeSet<T> {
     fn from_reply(reply: Value) -> Result<Self> {
-        into_elements(reply)?.into_iter().map(Option::from_reply).collect()
+        into_elements(reply)?.into_iter().map(T::from_reply).collect()
     }
 }
-
-impl<T: FromReply> FromReply for Vec<Result<T, ServerError>> {
-    fn from_reply(reply: Value) -> Result<Self> {
-        into_elements(reply)?.into_iter().map(FromReply::from_reply).collect()
-    }
-}
-
-/// Preserves the order in which the server sent the pairs.
-impl<A: FromReply, B: FromReply> FromReply for Vec<(A, B)> {
-    fn from_reply(reply: Value) -> Result<Self> {
-        into_pairs(reply)?
-            .into_iter()
-            .map(|(a, b)| Ok((A::from_reply(a)?, B::from_reply(b)?)))
-            .collect()
-    }
-}
-
-macro_rules! vec_of_tuples {
-    ($(($($t:ident),+))*) => {$(
-        impl<$($t: FromReply),+> FromReply for Vec<($($t,)+)> {
-            fn from_reply(reply: Value) -> Result<Self> {
-                into_elements(reply)?.into_iter().map(FromReply::from_reply).collect()
-            }
-        }
-    )*};
-}
-vec_of_tuples!((A, B, C)(A, B, C, D));
 
 impl<T: FromReply + Eq + Hash, S: BuildHasher + Default> FromReply for HashSet<T, S> {
     fn from_reply(reply: Value) -> Result<Self> {
@@ -270,7 +271,7 @@ impl<K: FromReply + Ord, V: FromReply> FromReply for BTreeMap<K, V> {
 }
 
 macro_rules! tuples {
-    ($(($len:literal, $($t:ident),+))*) => {$(
+    ($(($len:literal, $($t:ident),+) $({ $extra:item })?)*) => {$(
         impl<$($t: FromReply),+> FromReply for ($($t,)+) {
             fn from_reply(reply: Value) -> Result<Self> {
                 let items = into_elements(reply)?;
@@ -283,10 +284,28 @@ macro_rules! tuples {
                 let mut items = items.into_iter();
                 Ok(($($t::from_reply(items.next().unwrap_or(Value::Null))?,)+))
             }
+
+            $($extra)?
         }
     )*};
 }
-tuples!((2, A, B)(3, A, B, C)(4, A, B, C, D));
+tuples! {
+    (1, A)
+    (2, A, B) {
+        fn vec_from_reply(reply: Value) -> Result<Vec<Self>> {
+            into_pairs(reply)?
+                .into_iter()
+                .map(|(a, b)| Ok((A::from_reply(a)?, B::from_reply(b)?)))
+                .collect()
+        }
+    }
+    (3, A, B, C)
+    (4, A, B, C, D)
+    (5, A, B, C, D, E)
+    (6, A, B, C, D, E, F)
+    (7, A, B, C, D, E, F, G)
+    (8, A, B, C, D, E, F, G, H)
+}
 
 #[cfg(test)]
 mod tests {

@@ -3,10 +3,12 @@
 mod arg;
 mod args;
 mod convert;
+mod time;
 
 pub use arg::{Arg, ArgWriter, ToArg};
 pub use args::{Args, Many, One, Tuple, Tuples};
 pub use convert::FromReply;
+pub use time::{ExpiryOptions, Milliseconds, Seconds};
 
 use bytes::Bytes;
 
