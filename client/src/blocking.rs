@@ -7,11 +7,13 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::node::{Purpose, last_reply};
 use crate::request::{
     Action, Body, Command, Detached, KeySlot, Request, RetryState, classify, resolve_route,
     route_slot,
 };
-use crate::table::known;
+use crate::router::MISPLACED_WAIT;
+use crate::table::{CommandInfo, Flags, known};
 use crate::value::{FromReply, Value};
 use crate::view::{Endpoint, Routed};
 
@@ -55,9 +57,9 @@ impl Blocking<'_> {
     /// Sets a client-side timeout, after which a command returns [`Error::Timeout`].
     /// [`Command::timeout`] overrides it for one command.
     ///
-    /// By default there is none, and only the command's own timeout argument applies. TCP keepalive
-    /// detects a dead peer within about 30 seconds on Linux. The client's timeout still limits the
-    /// total time spent on retries, for example while a node is unreachable.
+    /// By default there is none, and only the command's own timeout argument applies. A command
+    /// also ends when its node is replaced. The client's timeout still limits the time spent on
+    /// waiting for a connection and on retries, for example while a node is unreachable.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -98,22 +100,35 @@ impl Blocking<'_> {
     async fn call_until_closed(&self, request: Request) -> Result<Value> {
         let core = self.client.core();
         let deadline = request.timeout.or(self.timeout).map(|timeout| Instant::now() + timeout);
-        let _admission = core.lifecycle.admit(deadline.unwrap_or_else(Instant::now))?;
+        // This limits redirections and backoff, but not the time spent blocked on the server.
+        let retry_deadline = deadline.unwrap_or_else(|| Instant::now() + core.config.timeout);
+        let _admission = core.admit(retry_deadline).await?;
         let closed = async {
             core.lifecycle.closing().await;
             sleep(core.config.timeout).await;
         };
         tokio::select! {
             biased;
-            result = self.call(request, deadline) => result,
+            result = self.call(request, deadline, retry_deadline) => result,
             () = closed, if deadline.is_none() => Err(Error::Timeout { sent: true }),
         }
     }
 
-    async fn call(&self, mut request: Request, deadline: Option<Instant>) -> Result<Value> {
+    async fn call(
+        &self,
+        mut request: Request,
+        deadline: Option<Instant>,
+        retry_deadline: Instant,
+    ) -> Result<Value> {
         let core = self.client.core();
-        // This limits redirections and backoff, but not the time spent blocked on the server.
-        let retry_deadline = deadline.unwrap_or_else(|| Instant::now() + core.config.timeout);
+        if request.info.is_some_and(CommandInfo::is_wait) {
+            return Err(Error::NoRoute(MISPLACED_WAIT));
+        }
+        if request.info.is_some_and(|info| info.flags.has(Flags::CONNECTION)) {
+            return Err(Error::NoRoute(
+                "the command would change the state of a pooled connection",
+            ));
+        }
         let mut retry_state = RetryState::new(core, retry_deadline);
         let slot = request.body.slot;
         if slot == KeySlot::Multiple {
@@ -134,18 +149,20 @@ impl Blocking<'_> {
         let mut asking = false;
         loop {
             request.operation.record_node(endpoint.node.addr());
-            let outcome = match endpoint.node.pool.acquire(deadline).await {
-                Ok(mut connection) => {
-                    let bodies = [&asking_body, &request.body];
-                    let sent_at = Instant::now();
-                    let values = connection.call(&bodies[usize::from(!asking)..], deadline).await;
-                    if deadline.is_none() {
-                        retry_state.set_deadline(retry_state.deadline + sent_at.elapsed());
+            let outcome =
+                match endpoint.node.pool.acquire(Purpose::Blocking, retry_state.deadline).await {
+                    Ok(mut connection) => {
+                        let bodies = [&asking_body, &request.body];
+                        let sent_at = Instant::now();
+                        let values =
+                            connection.call(&bodies[usize::from(!asking)..], deadline).await;
+                        if deadline.is_none() {
+                            retry_state.set_deadline(retry_state.deadline + sent_at.elapsed());
+                        }
+                        last_reply(values)
                     }
-                    values.map(|mut values| values.pop().unwrap_or(Value::Null))
-                }
-                Err(failure) => Err(failure),
-            };
+                    Err(failure) => Err(failure),
+                };
             asking = false;
             match classify(core, &request, &endpoint.node, outcome) {
                 Action::Done(result) => return result,
@@ -165,7 +182,6 @@ impl Blocking<'_> {
                     retry_state.backoff(error).await?;
                     endpoint = find_endpoint()?;
                 }
-                Action::Probe => endpoint = find_endpoint()?,
             }
         }
     }

@@ -7,12 +7,15 @@ use tokio::sync::watch;
 
 use crate::client::Client;
 use crate::credentials::{Credentials, CredentialsConfig, CredentialsProvider, CurrentCredentials};
-use crate::error::{Error, Result};
+#[cfg(doc)]
+use crate::error::Error;
+use crate::error::Result;
 use crate::net::{Resolver, SharedResolver};
 use crate::observe::Observers;
 use crate::replicas::ReadFrom;
 use crate::seeds::{SeedSource, Seeds};
 use crate::sentinel::SentinelSettings;
+use crate::startup;
 
 /// The kind of deployment that the seeds belong to.
 ///
@@ -59,6 +62,7 @@ pub(crate) struct Config {
     /// `None` selects the default, which depends on the deployment.
     pub(crate) topology_check_every: Option<Option<Duration>>,
     pub(crate) exclusive_connections_max: usize,
+    pub(crate) subscription_bytes_max: usize,
     pub(crate) read_from: ReadFrom,
     pub(crate) replica_lag_max: Option<u64>,
     pub(crate) cache_bytes_max: Option<usize>,
@@ -94,6 +98,7 @@ impl Default for Config {
             topology_timeout: Duration::from_secs(1),
             topology_check_every: None,
             exclusive_connections_max: 64,
+            subscription_bytes_max: 32 << 20,
             read_from: ReadFrom::Primary,
             replica_lag_max: None,
             cache_bytes_max: None,
@@ -369,10 +374,11 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets how long a connection with outstanding replies may receive no data before it is
-    /// replaced. Default: 3 seconds.
+    /// Sets how long a node may leave a command unanswered before the client checks whether it has
+    /// been replaced. Default: 3 seconds.
     ///
-    /// Choose a value longer than your slowest command, such as a long script or `KEYS`.
+    /// This does not limit slow commands. A command that was sent is abandoned only at its timeout,
+    /// or when another server has taken the place of its node.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -383,7 +389,8 @@ impl ClientBuilder {
     /// # Ok(()) });
     /// ```
     pub fn unresponsive_after(mut self, timeout: Duration) -> Self {
-        self.config.unresponsive_after = timeout;
+        // The limit keeps the sum with any time in range.
+        self.config.unresponsive_after = timeout.min(Duration::from_secs(u32::MAX.into()));
         self
     }
 
@@ -402,8 +409,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the maximum number of outstanding commands per connection. Further commands return
-    /// [`Error::Overloaded`]. Default: 10,000.
+    /// Sets the maximum number of outstanding commands per connection. Further commands wait in
+    /// order, and return [`Error::Overloaded`] if their timeout expires first. Default: 10,000.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -418,8 +425,8 @@ impl ClientBuilder {
     }
 
     /// Sets the maximum total size in bytes of the outstanding commands per connection. While it is
-    /// exceeded, further commands return [`Error::Overloaded`]. A single command may be larger than
-    /// the limit. Default: 64 MiB.
+    /// exceeded, further commands wait. A single command may be larger than the limit. Default:
+    /// 64 MiB.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -479,8 +486,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the maximum number of dedicated connections per node, which blocking commands and
-    /// [`Client::watch`] use. At the limit, these return [`Error::Overloaded`]. Default: 64.
+    /// Sets the maximum number of dedicated connections per node for each of three uses: blocking
+    /// commands, [`Client::watch`], and writes with [`WAIT`](crate::Command::wait). Further
+    /// requests wait, and return [`Error::Overloaded`] if their timeout expires first. Default: 64.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -491,6 +499,18 @@ impl ClientBuilder {
     /// ```
     pub fn exclusive_connections_max(mut self, count: usize) -> Self {
         self.config.exclusive_connections_max = count;
+        self
+    }
+
+    /// Sets how many bytes of unread messages a [`Subscription`](crate::Subscription) buffers
+    /// before it stops reading from the server. A message counts about 100 bytes in addition to its
+    /// content. Default: 32 MiB.
+    ///
+    /// ```
+    /// let builder = tsubame_client::Client::builder().subscription_bytes_max(1 << 20);
+    /// ```
+    pub fn subscription_bytes_max(mut self, bytes: usize) -> Self {
+        self.config.subscription_bytes_max = bytes;
         self
     }
 
@@ -572,12 +592,27 @@ impl ClientBuilder {
     /// the cause for each seed or sentinel, if none returns a valid topology within the
     /// [`boot_timeout`](Self::boot_timeout).
     pub async fn connect(self) -> Result<Client> {
-        self.config.check_sentinel()?;
-        if self.config.seeds.is_empty() && !self.config.uses_sentinel() {
-            return Err(Error::Config(
-                "no server address: set one with url() or seed()".to_owned(),
-            ));
-        }
-        Client::start(self.config).await
+        startup::connect(self.config).await
+    }
+
+    /// Returns the client at once, and connects in the background until that succeeds. Use this if
+    /// the application must start while its servers are unavailable.
+    ///
+    /// Until then, a request waits within its timeout, and then returns the error that
+    /// [`connect`](Self::connect) would return.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_url(async |url| {
+    /// let client = tsubame_client::Client::builder().url(&url)?.connect_lazy()?;
+    /// client.set("k", "v").await?;
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Config`] if the addresses are missing or inconsistent, or if it is called
+    /// outside a Tokio runtime.
+    pub fn connect_lazy(self) -> Result<Client> {
+        startup::connect_lazy(self.config)
     }
 }

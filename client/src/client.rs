@@ -1,28 +1,16 @@
 //! The client handle.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
-use tokio::time::Instant;
-
 use crate::addr::NodeAddr;
-use crate::builder::{ClientBuilder, Config, Mode};
-use crate::cache::Cache;
-use crate::credentials::{self, CurrentCredentials};
+use crate::builder::ClientBuilder;
 use crate::error::Result;
-use crate::events::EventBus;
-use crate::lifecycle::Lifecycle;
-use crate::node::{CircuitState, NodeShared, SendOptions};
-use crate::observe::log;
+use crate::node::CircuitState;
 use crate::request::{Atomic, Batch, Command, RawKind, Request};
-use crate::sentinel::{Group, POLL_INTERVAL, listener};
-use crate::stats::{Counters, Stats};
-use crate::topology::actor::TopologyActor;
-use crate::topology::bootstrap::{bootstrap, bootstrap_sentinel};
-use crate::topology::hints::{Hint, Hints};
-use crate::topology::source::ClusterSlotsSource;
-use crate::topology::{Kind, Snapshot};
+use crate::stats::Stats;
+use crate::topology::Snapshot;
+use crate::topology::hints::Hint;
 use crate::value::Value;
 use crate::view::Core;
 
@@ -74,45 +62,8 @@ pub struct NodeStatus {
     pub availability_zone: Option<Arc<str>>,
 }
 
-/// The default time limit for fetching the initial topology.
-const BOOT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The default limit if all seeds refuse the connection or the credentials. It is short, so that a
-/// wrong port or password is reported quickly.
-const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
-/// The default interval between periodic refreshes of a cluster's topology.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// How long [`Client::close`] waits for the background tasks after it has told them to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Reauthenticates the open shared connections whenever the credentials change.
-async fn reauthenticate(core: Weak<Core>, mut current: CurrentCredentials) {
-    current.mark_unchanged();
-    while current.changed().await.is_ok() {
-        let Some(core) = core.upgrade() else { return };
-        let Some(credentials) = current.borrow_and_update().clone() else { continue };
-        let body = credentials.auth_command();
-        let deadline = Instant::now() + core.config.timeout;
-        for node in core.registry.all() {
-            node.pool.close_idle();
-            for mux in node.muxes().filter(|mux| mux.is_connected()) {
-                // Queue `AUTH` on the connection itself, so that all later commands use the new
-                // credentials.
-                let Ok(rx) = mux.submit(&body, SendOptions::new(deadline)) else { continue };
-                let (core, addr) = (core.clone(), node.addr().clone());
-                tokio::spawn(async move {
-                    match rx.await {
-                        Ok(Ok(Value::Error(error))) => {
-                            log::authentication_refused(&addr, &error.without_arguments());
-                        }
-                        Ok(Ok(_)) => core.counters.reauthentications.add(1),
-                        // The next connection uses the new credentials in its handshake.
-                        Ok(Err(_)) | Err(_) => {}
-                    }
-                });
-            }
-        }
-    }
-}
 
 #[derive(Debug)]
 struct Inner {
@@ -147,6 +98,19 @@ impl Client {
         Self::builder().url(url)?.connect().await
     }
 
+    /// Like [`Client::connect`], but returns at once and connects in the background. See
+    /// [`ClientBuilder::connect_lazy`].
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_url(async |url| {
+    /// let client = tsubame_client::Client::connect_lazy(&url)?;
+    /// assert_eq!(client.ping().await?, "PONG");
+    /// # Ok(()) });
+    /// ```
+    pub fn connect_lazy(url: &str) -> Result<Self> {
+        Self::builder().url(url)?.connect_lazy()
+    }
+
     /// Returns a builder with the default settings.
     ///
     /// ```
@@ -159,60 +123,8 @@ impl Client {
         ClientBuilder::default()
     }
 
-    pub(crate) async fn start(mut config: Config) -> Result<Self> {
-        let lifecycle = Arc::new(Lifecycle::new());
-        config.current_credentials = credentials::start(&config.credentials, &lifecycle).await?;
-        let config = Arc::new(config);
-        let counters = Arc::new(Counters::default());
-        let cache = config.cache_bytes_max.map(|max| Arc::new(Cache::new(max, counters.clone())));
-        let hints = Arc::new(Hints::default());
-        let source = Arc::new(ClusterSlotsSource { config: config.clone() });
-        let started_at = Instant::now();
-        let deadline = started_at + config.boot_timeout.unwrap_or(BOOT_TIMEOUT);
-        let refused_deadline =
-            config.boot_timeout.map_or(started_at + REFUSED_TIMEOUT, |_| deadline);
-        let group = Group::new(&config);
-        let snapshot = match &group {
-            Some(group) => bootstrap_sentinel(group, &counters, deadline, refused_deadline).await?,
-            None => {
-                let (seeds, timeout) = (&config.seeds, config.topology_timeout);
-                bootstrap(seeds, &*source, &counters, timeout, deadline, refused_deadline).await?
-            }
-        };
-        let is_standalone = snapshot.kind() == Kind::Standalone;
-        let shared = Arc::new(NodeShared {
-            config: config.clone(),
-            counters: counters.clone(),
-            hints: hints.clone(),
-            events: Arc::new(EventBus::new()),
-            cache,
-            lifecycle: lifecycle.clone(),
-            runtime: Handle::current(),
-        });
-        let core = Arc::new(Core::new(shared, snapshot));
-        let mut actor = TopologyActor {
-            hints,
-            source,
-            sink: core.clone(),
-            counters,
-            seeds: config.seeds.clone(),
-            request_timeout: config.topology_timeout,
-            // A standalone server needs no periodic refresh.
-            refresh_interval: config
-                .topology_check_every
-                .unwrap_or(Some(REFRESH_INTERVAL))
-                .filter(|_| !is_standalone && config.mode != Mode::Standalone),
-            monitors_lag: config.replica_lag_max.is_some() && (!is_standalone || group.is_some()),
-        };
-        if let Some(group) = group {
-            actor.source = Arc::new(group.clone());
-            actor.request_timeout = group.discovery_timeout();
-            actor.refresh_interval = config.topology_check_every.unwrap_or(Some(POLL_INTERVAL));
-            lifecycle.spawn(listener::run(group, core.clone()));
-        }
-        lifecycle.spawn(actor.run());
-        lifecycle.spawn(reauthenticate(Arc::downgrade(&core), config.current_credentials.clone()));
-        Ok(Self { inner: Arc::new(Inner { core }) })
+    pub(crate) fn new(core: Arc<Core>) -> Self {
+        Self { inner: Arc::new(Inner { core }) }
     }
 
     /// Closes the client and all of its clones gracefully.
@@ -345,7 +257,8 @@ impl Client {
         self.core().hints.raise(Hint::User);
     }
 
-    /// Returns the current topology snapshot. Performs no I/O.
+    /// Returns the current topology snapshot. Performs no I/O. It has no nodes until a
+    /// [lazy](ClientBuilder::connect_lazy) client has connected.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

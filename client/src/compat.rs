@@ -81,17 +81,14 @@ impl ConnectionLike for RedisRsConnection {
         let requests: Vec<Request> = cmd.cmd_iter().map(to_request).collect();
         let is_atomic = cmd.is_transaction();
         Box::pin(async move {
+            let core = self.client.core();
             if is_atomic {
-                let core = self.client.core();
-                let deadline = Instant::now() + core.config.timeout;
                 let results =
-                    execute_transaction(core, requests, deadline).await.map_err(to_redis_error)?;
+                    execute_transaction(core, requests, None).await.map_err(to_redis_error)?;
                 let values = results.into_iter().map(transaction_result).collect();
                 return Ok(vec![redis::Value::Array(values)]);
             }
-            let core = self.client.core();
-            let deadline = Instant::now() + core.config.timeout;
-            let results = pipeline(core, requests, deadline).await;
+            let results = pipeline(core, requests, None).await;
             results.into_iter().skip(offset).take(count).map(pipeline_result).collect()
         })
     }
@@ -103,6 +100,8 @@ impl ConnectionLike for RedisRsConnection {
 
 fn to_request(cmd: &Cmd) -> Request {
     let mut request = Request::raw("");
+    // redis-rs splits `MSET` by slot without being asked to.
+    request.non_atomic = true;
     for arg in cmd.args_iter() {
         match arg {
             redis::Arg::Simple(bytes) => request.arg(bytes),

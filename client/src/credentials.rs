@@ -142,20 +142,24 @@ pub(crate) type CurrentCredentials = watch::Receiver<Option<Credentials>>;
 /// exists and the client runs.
 pub(crate) async fn start(
     config: &CredentialsConfig,
+    current: &watch::Sender<Option<Credentials>>,
     lifecycle: &Lifecycle,
-) -> Result<CurrentCredentials> {
+) -> Result<()> {
     let provider = match config {
-        CredentialsConfig::None => return Ok(watch::channel(None).1),
-        CredentialsConfig::Fixed(fixed) => return Ok(watch::channel(Some(fixed.clone())).1),
+        CredentialsConfig::None => return Ok(()),
+        CredentialsConfig::Fixed(fixed) => {
+            current.send_replace(Some(fixed.clone()));
+            return Ok(());
+        }
         CredentialsConfig::Provider(provider) => provider.clone(),
     };
     let first = provider
         .fetch()
         .await
         .map_err(|reason| Error::Config(format!("failed to fetch credentials: {reason}")))?;
-    let (tx, rx) = watch::channel(Some(first.credentials));
-    lifecycle.spawn(renew(provider, tx, first.valid_for));
-    Ok(rx)
+    current.send_replace(Some(first.credentials));
+    lifecycle.spawn(renew(provider, current.clone(), first.valid_for));
+    Ok(())
 }
 
 async fn renew(
@@ -223,7 +227,8 @@ mod tests {
     async fn credentials_are_renewed_before_expiry_and_failures_are_retried() {
         let provider: Arc<dyn CredentialsProvider> = Arc::new(CountingProvider(Default::default()));
         let lifecycle = Lifecycle::new();
-        let current = start(&CredentialsConfig::Provider(provider), &lifecycle).await.unwrap();
+        let (sender, current) = watch::channel(None);
+        start(&CredentialsConfig::Provider(provider), &sender, &lifecycle).await.unwrap();
         let now = || current.borrow().clone();
         let nth = |n: u32| Some(Credentials::password(&n.to_string()));
         assert_eq!(now(), nth(0));

@@ -22,7 +22,8 @@ pub enum Executed {
     No,
     /// The command may have been executed, for example because it was sent and no reply arrived.
     Maybe,
-    /// The command was executed, but its reply could not be converted.
+    /// The command was executed, but its reply could not be converted, or replicas did not confirm
+    /// it.
     Yes,
 }
 
@@ -82,6 +83,12 @@ impl ServerError {
         let mut fields = self.message().split(' ');
         let slot = Slot::new(fields.next()?.parse().ok()?)?;
         Some((slot, NodeAddr::from_redirect(fields.next()?, origin)?))
+    }
+
+    /// Returns `true` if the node knows no owner of the slot, for example because it has been
+    /// removed from the cluster.
+    pub(crate) fn is_slot_not_served(&self) -> bool {
+        self.text() == "CLUSTERDOWN Hash slot not served"
     }
 
     /// Returns the text without the command arguments that some errors quote. Use this for logs and
@@ -160,7 +167,15 @@ pub enum Error {
         /// Why the last connection attempt failed.
         cause: Arc<str>,
     },
-    /// The node's request queue or pool of dedicated connections is full. The command was not sent.
+    /// The primary executed the write, but [`WAIT`](crate::Command::wait) or `WAITAOF` did not
+    /// confirm it. It is not rolled back, and may or may not survive a failover.
+    #[error("the write was executed but not confirmed: {cause}")]
+    Unconfirmed {
+        /// Why the confirmation is missing.
+        cause: Arc<str>,
+    },
+    /// The node's request queue or pool of dedicated connections stayed full until the timeout. The
+    /// command was not sent.
     #[error(
         "too many pending requests for {node}: reduce concurrency or raise the builder's limits"
     )]
@@ -262,7 +277,7 @@ impl Error {
                 Executed::Maybe
             }
             Error::Partial { .. } => Executed::Maybe,
-            Error::Convert { .. } | Error::Decode(_) => Executed::Yes,
+            Error::Convert { .. } | Error::Decode(_) | Error::Unconfirmed { .. } => Executed::Yes,
             _ => Executed::No,
         }
     }
@@ -315,6 +330,7 @@ impl Error {
             Error::Timeout { .. } => "timeout",
             Error::MaybeExecuted { .. } => "maybe_executed",
             Error::Unavailable { .. } => "unavailable",
+            Error::Unconfirmed { .. } => "unconfirmed",
             Error::Overloaded { .. } => "overloaded",
             Error::NoRoute(_) => "no_route",
             Error::CrossSlot => "cross_slot",

@@ -65,6 +65,7 @@ pub mod commands;
 #[cfg(feature = "compat-redis-rs")]
 mod compat;
 mod credentials;
+mod detector;
 mod error;
 mod events;
 pub mod guide;
@@ -85,6 +86,7 @@ pub mod search;
 mod seeds;
 mod sentinel;
 mod slot;
+mod startup;
 mod stats;
 pub mod streams;
 #[cfg(feature = "sync")]

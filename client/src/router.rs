@@ -10,6 +10,10 @@ use crate::slot::Slot;
 use crate::table::{CommandInfo, Flags, RequestPolicy, ResponsePolicy};
 use crate::topology::{Kind, SlotOverlay, Snapshot};
 
+/// The error for a `WAIT` that would not confirm what its caller has written.
+pub(crate) const MISPLACED_WAIT: &str = "WAIT and WAITAOF confirm only the writes that are sent \
+    with them: call wait() on the write, or make them the end of its batch or transaction";
+
 /// The properties of a command that determine its route.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RouteQuery {
@@ -74,6 +78,9 @@ pub(crate) fn route<'a, T: Clone>(
 /// connection, or `None` if it can.
 pub(crate) fn shared_connection_error(query: &RouteQuery) -> Option<&'static str> {
     if query.is_blocking {
+        if query.info.is_some_and(CommandInfo::is_wait) {
+            return Some(MISPLACED_WAIT);
+        }
         return Some("the command would block a shared connection: use client.blocking()");
     }
     let info = query.info.filter(|info| info.flags.has(Flags::CONNECTION))?;

@@ -235,6 +235,8 @@ impl<'c> Scan<'c> {
 
     /// Fetches one page from the current node, or verifies the topology if no slots remain.
     async fn advance(&mut self) -> Result<()> {
+        let core = self.client.core();
+        drop(core.admit(Instant::now() + core.config.timeout).await?);
         let snapshot = self.client.topology();
         if self.current.is_none() {
             self.current = self.next_node(&snapshot);

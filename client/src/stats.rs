@@ -57,8 +57,8 @@ counters! {
     disconnects,
     /// Replies that were discarded because the caller had timed out or dropped the future.
     orphans,
-    /// Commands rejected because a connection's queue was full or a node had reached its limit of
-    /// dedicated connections.
+    /// Commands that timed out while they waited for room in a connection's queue, or for a
+    /// dedicated connection.
     overloaded,
     /// Requests that timed out after they were handed to a connection for writing. A transaction
     /// counts once, and a batch once per connection. Requests that time out earlier, such as while
@@ -66,11 +66,11 @@ counters! {
     timeouts,
     /// Requests rejected because the circuit breaker of their node was open.
     circuit_rejected,
-    /// Requests sent to a replica of an unreachable primary to detect a failover.
+    /// Requests that asked another node whether an unreachable or silent primary was replaced.
     probes,
     /// Failovers that such a probe detected, or that Sentinel reported.
     promotions,
-    /// Attempts to open a dedicated connection for a blocking command or `WATCH`.
+    /// Attempts to open a dedicated connection for a blocking command, `WATCH` or `WAIT`.
     exclusive_dials,
     /// Connections that were reauthenticated after the credentials changed.
     reauthentications,
@@ -78,7 +78,7 @@ counters! {
     cache_hits,
     /// Cacheable reads that were not in the client-side cache.
     cache_misses,
-    /// Cache entries removed by invalidation messages from a server.
+    /// Cache entries removed by invalidation messages from a server, or by writes of this client.
     cache_invalidations,
     /// Reads routed to a replica.
     replica_reads,

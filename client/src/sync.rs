@@ -214,7 +214,7 @@ impl Batch<'_> {
     /// assert_eq!(batch.run().take(n)?, 1);
     /// # Ok(()) });
     /// ```
-    pub fn push<T, K>(&mut self, command: Command<T, K, Detached>) -> Ticket<T> {
+    pub fn push<T, K, E>(&mut self, command: impl Into<Command<T, K, E>>) -> Ticket<T> {
         self.inner.push(command)
     }
 
@@ -264,7 +264,7 @@ impl Atomic<'_> {
     /// assert_eq!(atomic.run()?.take(n)?, 1);
     /// # Ok(()) });
     /// ```
-    pub fn push<T, K>(&mut self, command: Command<T, K, Detached>) -> Ticket<T> {
+    pub fn push<T, K, E>(&mut self, command: impl Into<Command<T, K, E>>) -> Ticket<T> {
         self.inner.push(command)
     }
 

@@ -4,18 +4,19 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::addr::NodeAddr;
 use crate::builder::Config;
 use crate::cache::Cache;
 use crate::error::Error;
 use crate::events::{EventBus, TopologyEvent};
-use crate::lifecycle::Lifecycle;
-use crate::node::{Mux, NodeHandle, NodeShared, Registry, SendOptions};
+use crate::lifecycle::{Admission, Latch, Lifecycle};
+use crate::node::{Mux, NodeHandle, NodeShared, Registry, SendOptions, Usage};
 use crate::observe::log;
 use crate::replicas::{ReadCandidate, ReadFrom, select_reader};
 use crate::request::{Body, KeySlot, Request};
@@ -39,7 +40,7 @@ pub(crate) struct MovedOwner {
 pub(crate) struct View {
     pub(crate) snapshot: Arc<Snapshot>,
     /// One handle per node of the snapshot, in the same order.
-    handles: Vec<Arc<NodeHandle>>,
+    pub(crate) handles: Vec<Arc<NodeHandle>>,
     overlay: SlotOverlay<MovedOwner>,
     /// When the snapshot was installed. A topology that was requested earlier is stale.
     updated_at: Instant,
@@ -88,14 +89,19 @@ pub(crate) struct Core {
     next_lag_shard: AtomicUsize,
     pub(crate) registry: Registry,
     pub(crate) view: ArcSwap<View>,
-    /// Serializes updates of `view`, by the topology actor and by requests that detect a failover.
-    /// Readers do not take it.
+    /// Serializes updates of `view`, by the topology actor and the failure detector. Readers do not
+    /// take it.
     update_lock: Mutex<()>,
+    /// Set when the first topology has been installed.
+    pub(crate) ready: Latch,
+    /// Why a lazy client has no topology yet.
+    pub(crate) boot_error: Mutex<Option<Error>>,
 }
 
 impl Core {
-    pub(crate) fn new(shared: Arc<NodeShared>, snapshot: Snapshot) -> Self {
-        let registry = Registry::new(shared.clone());
+    /// Creates the state of a client that knows no nodes yet.
+    pub(crate) fn new(shared: &NodeShared, registry: Registry) -> Self {
+        let snapshot = Snapshot::new(0, &Candidate { kind: Kind::Standalone, ranges: Vec::new() });
         let view = View::new(Arc::new(snapshot), &registry, SlotOverlay::default(), &shared.config);
         Self {
             config: shared.config.clone(),
@@ -109,7 +115,25 @@ impl Core {
             registry,
             view: ArcSwap::from_pointee(view),
             update_lock: Mutex::new(()),
+            ready: Latch::default(),
+            boot_error: Mutex::new(None),
         }
+    }
+
+    /// Installs the first topology and releases the requests that wait for it.
+    pub(crate) fn start(&self, snapshot: Snapshot) {
+        let _guard = self.update_lock.lock();
+        self.install(&self.view.load_full(), snapshot, SlotOverlay::default());
+        self.ready.set();
+    }
+
+    /// Admits a request that ends by `deadline`, and waits until there is a topology.
+    pub(crate) async fn admit(&self, deadline: Instant) -> Result<Admission<'_>, Error> {
+        let admission = self.lifecycle.admit(deadline)?;
+        if !self.ready.is_set() && timeout_at(deadline, self.ready.wait()).await.is_err() {
+            return Err(self.boot_error.lock().clone().unwrap_or(Error::Timeout { sent: false }));
+        }
+        Ok(admission)
     }
 
     /// Routes `query` with the current view. Takes one atomic load and never waits.
@@ -170,10 +194,8 @@ impl Core {
             .enumerate()
             .map(|(at, index)| {
                 let handle = &view.handles[*index];
-                let is_usable = match at {
-                    0 => !handle.is_down(),
-                    _ => !handle.replica_mux().is_down() && self.is_lag_acceptable(handle, shards),
-                };
+                let is_usable =
+                    !handle.is_suspect() && (at == 0 || self.is_lag_acceptable(handle, shards));
                 ReadCandidate {
                     is_primary: at == 0,
                     is_usable,
@@ -199,37 +221,27 @@ impl Core {
         is_acceptable
     }
 
-    /// Returns a replica of the unreachable primary `addr`, to probe whether it has been promoted.
-    pub(crate) fn failover_candidate(&self, addr: &NodeAddr) -> Option<Endpoint> {
-        let view = self.view.load();
-        // Outside a cluster, a replica answers reads, so a reply would not prove a promotion.
-        if view.snapshot.kind() == Kind::Standalone {
-            return None;
-        }
-        let nodes = view.snapshot.nodes();
-        let shard =
-            view.snapshot.shards().iter().find(|shard| nodes[shard.primary].addr == *addr)?;
-        let up: smallvec::SmallVec<[usize; 8]> =
-            shard.replicas.iter().copied().filter(|at| !view.handles[*at].is_down()).collect();
-        let at = *up.get(self.read_sequence.fetch_add(1, Ordering::Relaxed) % up.len().max(1))?;
-        Some(Endpoint::new(view.handles[at].clone()))
-    }
-
     /// Updates the routing after the replica `to` has responded as the primary in place of `from`.
-    pub(crate) fn promote(&self, from: &NodeAddr, to: &NodeAddr) {
+    /// Returns `false` if the nodes do not have these roles.
+    pub(crate) fn promote(&self, from: &NodeAddr, to: &NodeAddr) -> bool {
         let _guard = self.update_lock.lock();
         let old = self.view.load_full();
-        let Some(snapshot) = old.snapshot.with_promotion(from, to) else { return };
+        let Some(snapshot) = old.snapshot.with_promotion(from, to) else { return false };
         self.counters.promotions.add(1);
-        let (handles, overlay) = (old.handles.clone(), old.overlay.clone());
+        let (handles, mut overlay) = (old.handles.clone(), SlotOverlay::default());
+        for (slot, owner) in old.overlay.iter().filter(|(_, owner)| owner.node.addr() != from) {
+            overlay.set(slot, owner.clone());
+        }
         let snapshot = Arc::new(snapshot);
         let event = TopologyEvent::Promoted { from: from.clone(), to: to.clone() };
         let view = View { snapshot, handles, overlay, updated_at: Instant::now() };
-        self.replace_view(&old, view, Some(event), Slot::all());
-        old.handles.iter().filter(|h| h.addr() == from).for_each(|h| h.reroute_waiting());
+        let view = self.replace_view(&old, view, Some(event), Slot::all());
+        self.leave_replaced_nodes(&old, &view);
+        log::primary_changed(from, to);
+        true
     }
 
-    /// Installs a topology that a sentinel reported, unless its primary is already in use.
+    /// Installs the topology of a standalone primary, unless that primary is already in use.
     pub(crate) fn switch_primary(&self, candidate: &Candidate) {
         let _guard = self.update_lock.lock();
         let old = self.view.load_full();
@@ -262,10 +274,27 @@ impl Core {
             log::primary_changed(from.addr(), &to);
             self.events.emit(&TopologyEvent::Promoted { from: from.addr().clone(), to });
         }
-        // Requests that are waiting for a disconnected node may now have a different route.
-        for handle in old.handles.iter().chain(&view.handles) {
-            handle.reroute_waiting();
+        self.leave_replaced_nodes(old, &view);
+    }
+
+    /// Revokes the connections of nodes that have lost their role or left the topology.
+    fn leave_replaced_nodes(&self, old: &View, new: &View) {
+        let roles: HashMap<_, _> =
+            new.roles().map(|(node, is_replica)| (node.addr(), is_replica)).collect();
+        for (node, was_replica) in old.roles() {
+            if roles.get(node.addr()).is_some_and(|is_replica| was_replica || !is_replica) {
+                continue;
+            }
+            if node.is_suspect() {
+                node.revoke(Duration::ZERO, |_| true);
+            } else {
+                // A node that still responds finishes or redirects its commands. Subscriptions move
+                // by themselves if they need to.
+                node.revoke(self.config.unresponsive_after, |it| it.usage != Usage::Subscription);
+            }
         }
+        // Requests that are waiting for a disconnected node may now have a different route.
+        old.roles().for_each(|(node, _)| node.reroute_waiting());
     }
 
     /// Returns the old and the new primary, if the client uses Sentinel and they differ.
@@ -325,8 +354,27 @@ impl View {
             snapshot.nodes().iter().map(|node| registry.get(&node.addr)).collect();
         if config.uses_sentinel() {
             snapshot.primaries().for_each(|at| handles[at].info.require_primary());
+        } else if snapshot.kind() == Kind::Standalone {
+            handles.iter().for_each(|handle| handle.info.set_movable());
+            if config.seeds.fixed.len() > 1 {
+                // The seeds are a primary and its replicas, and any of them may have answered first.
+                handles.iter().for_each(|handle| handle.info.health.expect_primary());
+            }
         }
         Self { snapshot, handles, overlay, updated_at: Instant::now() }
+    }
+
+    /// Iterates over the nodes, each with whether it is a replica. The targets of redirections
+    /// follow as primaries.
+    fn roles(&self) -> impl Iterator<Item = (&Arc<NodeHandle>, bool)> {
+        let known = self.handles.iter().zip(self.snapshot.nodes().iter().map(|node| node.replica));
+        let mut seen = HashSet::new();
+        let targets = self.overlay.iter().map(|(_, owner)| (&owner.node, false));
+        known.chain(targets.filter(move |(node, _)| seen.insert(Arc::as_ptr(node))))
+    }
+
+    pub(crate) fn is_redirected_to(&self, node: &NodeHandle) -> bool {
+        self.overlay.iter().any(|(_, owner)| owner.node.addr() == node.addr())
     }
 
     /// Returns the address of the primary for `slot`, taking redirections into account.
@@ -337,7 +385,7 @@ impl View {
         }
     }
 
-    /// Returns a random primary, preferring those that are not known to be down.
+    /// Returns a random primary, preferring those that are not suspect.
     ///
     /// With a `channel`, the choice is deterministic and prefers the owner of that slot. Messages
     /// published through different nodes could arrive out of order.
@@ -353,7 +401,7 @@ impl View {
             None => rand::random_range(0..primaries.len()),
         };
         let rotated = primaries[start..].iter().chain(&primaries[..start]);
-        let pick = rotated.clone().find(|at| !self.handles[**at].is_down());
+        let pick = rotated.clone().find(|at| !self.handles[**at].is_suspect());
         Ok(self.handles[*pick.unwrap_or(&primaries[start])].clone())
     }
 
@@ -450,7 +498,7 @@ impl TopologySink for Core {
 
     fn is_down(&self, addr: &NodeAddr) -> bool {
         let view = self.view.load();
-        view.handles.iter().any(|handle| handle.addr() == addr && handle.is_down())
+        view.handles.iter().any(|handle| handle.addr() == addr && handle.is_suspect())
     }
 
     fn start_lag_check(&self) -> Option<LagCheck> {
@@ -459,7 +507,7 @@ impl TopologySink for Core {
         let first = self.next_lag_shard.load(Ordering::Relaxed);
         let is_eligible = |at: &usize| {
             let shard = &shards[*at];
-            !shard.replicas.is_empty() && !view.handles[shard.primary].is_down()
+            !shard.replicas.is_empty() && !view.handles[shard.primary].is_suspect()
         };
         let at = (0..shards.len()).map(|n| (first + n) % shards.len()).find(is_eligible)?;
         self.next_lag_shard.store(at + 1, Ordering::Relaxed);
@@ -469,7 +517,7 @@ impl TopologySink for Core {
         let deadline = Instant::now() + self.config.topology_timeout;
         let mut body = Body::new(&known::INFO);
         body.push(b"replication");
-        let options = SendOptions { may_probe: false, ..SendOptions::new(deadline) };
+        let options = SendOptions::new(deadline);
         let rx = primary.mux(None).submit(&body, options).ok()?;
         Some(Box::pin(async move {
             let Ok(Ok(reply)) = rx.await else { return };

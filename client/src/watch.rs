@@ -4,13 +4,16 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::node::ExclusiveConnection;
+use crate::node::{ExclusiveConnection, Purpose, last_reply};
 use crate::observe::{OperationHandle, batch_name};
+use crate::request::wait::{Waits, split_outcome};
 use crate::request::{
     Action, Body, Command, Detached, ExecResult, KeySlot, Replies, Request, RetryState, Ticket,
     classify, common_slot, read_exec, route_slot,
 };
-use crate::table::known;
+use crate::router::MISPLACED_WAIT;
+use crate::table::{CommandInfo, known};
+use crate::topology::Kind;
 use crate::value::{Args, FromReply, Value};
 use crate::view::Endpoint;
 
@@ -69,19 +72,16 @@ impl Client {
         let core = self.core();
         let mut request = Request::new(&known::WATCH);
         keys.each().for_each(|key| request.key(key));
+        let deadline = Instant::now() + core.config.timeout;
+        let _admission = core.admit(deadline).await?;
         let slot = match request.body.slot {
             KeySlot::None => {
                 return Err(Error::Config("WATCH requires at least one key".to_owned()));
             }
-            KeySlot::Multiple => {
-                let mut requests = [request.clone()];
-                requests[0].info = None;
-                common_slot(core, &mut requests)?
-            }
-            one => one,
+            slot => slot,
         };
         let operation = OperationHandle::start(core, || "WATCH".into(), 1);
-        let result = self.start_watch(request, slot, &operation).await;
+        let result = self.start_watch(request, slot, deadline, &operation).await;
         operation.end(result.as_ref().err());
         result
     }
@@ -90,35 +90,32 @@ impl Client {
         &self,
         mut request: Request,
         slot: KeySlot,
+        deadline: Instant,
         operation: &OperationHandle,
     ) -> Result<Watch<'_>> {
         let core = self.core();
-        let deadline = Instant::now() + core.config.timeout;
-        let _admission = core.lifecycle.admit(deadline)?;
         let mut retry_state = RetryState::new(core, deadline);
         let mut endpoint = route_slot(core, slot)?;
         loop {
             operation.record_node(endpoint.node.addr());
-            let outcome = match endpoint.node.pool.acquire(Some(deadline)).await {
-                Ok(mut connection) => match connection.call(&[&request.body], Some(deadline)).await
-                {
-                    Ok(mut values) => match values.pop() {
-                        Some(Value::Error(error)) => Ok(Value::Error(error)),
-                        _ => {
-                            connection.prevent_reuse();
-                            let (client, requests) = (self, Vec::new());
-                            return Ok(Watch {
-                                client,
-                                connection,
-                                endpoint,
-                                slot,
-                                requests,
-                                deadline,
-                            });
-                        }
-                    },
-                    Err(failure) => Err(failure),
-                },
+            let outcome = match endpoint.node.pool.acquire(Purpose::Watch, deadline).await {
+                Ok(mut connection) => {
+                    let outcome =
+                        last_reply(connection.call(&[&request.body], Some(deadline)).await);
+                    if outcome.as_ref().is_ok_and(|reply| !matches!(reply, Value::Error(_))) {
+                        connection.is_reusable = false;
+                        let (client, requests) = (self, Vec::new());
+                        return Ok(Watch {
+                            client,
+                            connection,
+                            endpoint,
+                            slot,
+                            requests,
+                            deadline,
+                        });
+                    }
+                    outcome
+                }
                 Err(failure) => Err(failure),
             };
             // `WATCH` is safe to repeat.
@@ -143,7 +140,6 @@ impl Client {
                     retry_state.backoff(error).await?;
                     endpoint = route_slot(core, slot)?;
                 }
-                Action::Probe => endpoint = route_slot(core, slot)?,
             }
         }
     }
@@ -151,20 +147,18 @@ impl Client {
 
 impl Watch<'_> {
     fn check_slot(&self, request: &mut Request) -> Result<()> {
-        let mut one = [std::mem::take(request)];
-        let slot = common_slot(self.client.core(), &mut one);
-        let [checked] = one;
-        *request = checked;
-        match (slot?, self.slot) {
-            (KeySlot::One(a), KeySlot::One(b)) if a != b => Err(Error::CrossSlot),
+        let slot = common_slot(self.client.core(), std::slice::from_mut(request))?;
+        let is_cluster = || self.client.topology().kind() == Kind::Cluster;
+        match (slot, self.slot) {
+            (KeySlot::One(a), KeySlot::One(b)) if a != b && is_cluster() => Err(Error::CrossSlot),
             _ => Ok(()),
         }
     }
 
     /// Executes a command immediately on the watching connection. The command is never retried.
     ///
-    /// Returns [`Error::CrossSlot`] if its keys are not in the slot of the watched keys, and
-    /// [`Error::Aborted`] if that slot has moved.
+    /// In a cluster, returns [`Error::CrossSlot`] if its keys are not in the slot of the watched
+    /// keys, and [`Error::Aborted`] if that slot has moved.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -186,19 +180,21 @@ impl Watch<'_> {
     async fn call(&mut self, mut request: Request) -> Result<Value> {
         let _admission = self.client.core().lifecycle.admit(self.deadline)?;
         self.check_slot(&mut request)?;
-        let values = self.connection.call(&[&request.body], Some(self.deadline)).await;
-        self.connection.prevent_reuse();
-        let outcome = values.map(|mut values| values.pop().unwrap_or(Value::Null));
+        if request.info.is_some_and(CommandInfo::is_wait) {
+            return Err(Error::NoRoute(MISPLACED_WAIT));
+        }
+        let outcome = last_reply(self.connection.call(&[&request.body], Some(self.deadline)).await);
         request.no_retry = true;
         match classify(self.client.core(), &request, &self.endpoint.node, outcome) {
             Action::Done(result) => result,
             Action::Backoff(error) | Action::Retry { error, .. } => Err(error),
             // The slot has moved, so the watch on this node no longer protects the keys.
-            Action::Moved(..) | Action::Ask(_) | Action::Probe => Err(Error::Aborted),
+            Action::Moved(..) | Action::Ask(_) => Err(Error::Aborted),
         }
     }
 
-    /// Appends a command to the transaction and returns the ticket for its reply.
+    /// Appends a command to the transaction and returns the ticket for its reply. A
+    /// [`wait`](crate::commands::wait) at the end is sent after `EXEC`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -208,8 +204,8 @@ impl Watch<'_> {
     /// assert_eq!(watch.exec().await?.take(left)?, 5);
     /// # Ok(()) });
     /// ```
-    pub fn push<T, K>(&mut self, command: Command<T, K, Detached>) -> Ticket<T> {
-        self.requests.push(command.detach());
+    pub fn push<T, K, E>(&mut self, command: impl Into<Command<T, K, E>>) -> Ticket<T> {
+        self.requests.push(command.into().detach());
         Ticket::new(self.requests.len() - 1)
     }
 
@@ -227,18 +223,20 @@ impl Watch<'_> {
     /// ```
     pub async fn exec(mut self) -> Result<Replies> {
         let mut requests = std::mem::take(&mut self.requests);
+        let waits = Waits::split_off(&mut requests)?;
+        self.deadline += waits.duration();
         let client = self.client;
         let _admission = client.core().lifecycle.admit(self.deadline)?;
         let size = requests.len();
         let name = || batch_name("MULTI", &mut requests);
         let operation = OperationHandle::start(self.client.core(), name, size);
         operation.record_node(self.endpoint.node.addr());
-        let result = self.execute(requests).await;
+        let result = self.execute(requests, waits).await;
         operation.end(result.as_ref().err());
         result
     }
 
-    async fn execute(mut self, mut requests: Vec<Request>) -> Result<Replies> {
+    async fn execute(mut self, mut requests: Vec<Request>, mut waits: Waits) -> Result<Replies> {
         for request in &mut requests {
             self.check_slot(request)?;
         }
@@ -246,24 +244,29 @@ impl Watch<'_> {
         let bodies: Vec<&Body> = std::iter::once(&multi)
             .chain(requests.iter().map(|request| &request.body))
             .chain([&exec])
+            .chain(waits.bodies())
             .collect();
         let core = self.client.core();
-        let outcome = match self.connection.call(&bodies, Some(self.deadline)).await {
-            Err(failure) => Err(failure),
-            Ok(values) => match read_exec(values, requests.len()) {
-                ExecResult::Executed(results) => {
+        let outcome = self.connection.call(&bodies, Some(self.deadline)).await;
+        requests.iter().for_each(|request| core.forget_written(request));
+        let ((values, failure), wait_outcome) = split_outcome(outcome, requests.len() + 2);
+        let outcome = match failure {
+            Some(failure) => Err(failure),
+            None => match read_exec(values, requests.len()) {
+                ExecResult::Executed(mut results) => {
                     // `EXEC` clears the watch, so the connection can be reused.
-                    self.connection.allow_reuse();
+                    self.connection.is_reusable = true;
+                    waits.record(&self.endpoint.node, wait_outcome);
+                    results.extend(waits.into_results());
                     return Ok(Replies::new(results));
                 }
                 ExecResult::Aborted => {
-                    self.connection.allow_reuse();
+                    self.connection.is_reusable = true;
                     return Err(Error::Aborted);
                 }
                 ExecResult::Rejected(error, _) => Ok(error),
             },
         };
-        self.connection.prevent_reuse();
         let mut exec_request = Request::new(&known::EXEC);
         exec_request.no_retry = true;
         match classify(core, &exec_request, &self.endpoint.node, outcome) {
@@ -272,7 +275,7 @@ impl Watch<'_> {
                 Err(error) => Err(error),
             },
             Action::Backoff(error) | Action::Retry { error, .. } => Err(error),
-            Action::Moved(..) | Action::Ask(_) | Action::Probe => Err(Error::Aborted),
+            Action::Moved(..) | Action::Ask(_) => Err(Error::Aborted),
         }
     }
 }

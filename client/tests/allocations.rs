@@ -24,13 +24,14 @@ fn serve(listener: std::net::TcpListener) {
                 if n == 0 {
                     return;
                 }
-                if text.windows(5).any(|word| word == b"HELLO") {
-                    let mode = "%1\r\n$4\r\nmode\r\n$10\r\nstandalone\r\n+OK\r\n+OK\r\n";
-                    stream.write_all(mode.as_bytes()).unwrap();
-                    continue;
-                }
-                for _ in text.windows(3).filter(|word| *word == b"GET") {
-                    stream.write_all(value.as_bytes()).unwrap();
+                for word in text.split(|byte| *byte == b'\n') {
+                    let reply = match word {
+                        b"HELLO\r" => "%1\r\n$4\r\nmode\r\n$10\r\nstandalone\r\n",
+                        b"CLIENT\r" | b"INFO\r" => "+OK\r\n",
+                        b"GET\r" => &value,
+                        _ => continue,
+                    };
+                    stream.write_all(reply.as_bytes()).unwrap();
                 }
             }
         });
@@ -45,7 +46,8 @@ fn a_get_costs_at_most_two_allocations() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let builder = Client::builder().seed(&addr).unwrap().mode(Mode::Standalone);
-        let client = builder.connect().await.unwrap();
+        // The number of heartbeats would depend on the speed of the machine.
+        let client = builder.unresponsive_after(std::time::Duration::MAX).connect().await.unwrap();
         for _ in 0..1000 {
             client.get("a key of usual length").await.unwrap();
         }

@@ -276,6 +276,8 @@ const UNTYPED: &[(&str, &str)] = &[
     ("SYNC", "internal to servers"),
     ("UNSUBSCRIBE", "see SubscriptionHandle"),
     ("UNWATCH", "dropping a Watch"),
+    ("WAIT", "see Command::wait"),
+    ("WAITAOF", "see Command::waitaof"),
     ("WATCH", "see Client::watch"),
     ("XGROUP", "container command"),
     ("XINFO", "container command"),

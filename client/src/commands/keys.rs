@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::{blocking_commands, commands, options};
+use super::{commands, options};
 
 commands! {
     /// `DEL`: Deletes keys and returns how many existed. In a cluster, the request is split by slot.
@@ -256,25 +256,6 @@ commands! {
     /// # Ok(()) });
     /// ```
     SORT_RO sort_ro(key: key) -> Vec<Option<Bytes>>, SortKind;
-}
-
-blocking_commands! {
-    /// `WAIT`: Blocks until the given number of replicas have acknowledged the previous writes of the same connection, or until the timeout in milliseconds. Returns how many have.
-    ///
-    /// ```
-    /// # tsubame_client_testing::with_server(async |client| {
-    /// assert_eq!(client.blocking().wait(0, 10).await?, 0);
-    /// # Ok(()) });
-    /// ```
-    WAIT wait(replicas: arg, milliseconds: arg) -> u64;
-    /// `WAITAOF`: Blocks until the previous writes of the same connection are fsynced to the AOF locally and on the given number of replicas, or until the timeout in milliseconds. Returns both counts.
-    ///
-    /// ```
-    /// # tsubame_client_testing::with_server(async |client| {
-    /// client.blocking().waitaof(0, 0, 10).await?;
-    /// # Ok(()) });
-    /// ```
-    WAITAOF waitaof(local: arg, replicas: arg, milliseconds: arg) -> (u64, u64);
 }
 
 options! {

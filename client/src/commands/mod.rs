@@ -46,6 +46,8 @@ pub use strings::*;
 pub use time_series::*;
 pub use vector_sets::*;
 
+pub use crate::request::wait::{wait, waitaof};
+
 /// [`Client::cmd`](crate::Client::cmd) as a detached command, for batches and transactions.
 ///
 /// ```

@@ -1,5 +1,6 @@
 //! Connects to a node and performs the handshake.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -23,6 +24,26 @@ pub(crate) struct ConnectOptions {
     pub(crate) tracking: bool,
     /// Fails if `HELLO` reports that the server is a replica.
     pub(crate) requires_primary: bool,
+    /// Sends `INFO server`, for the run ID.
+    pub(crate) identifies: bool,
+}
+
+/// What is known about the server process at the other end of a connection.
+#[derive(Debug, Clone)]
+pub(crate) struct ServerId {
+    run_id: Option<Box<str>>,
+    peer: Option<SocketAddr>,
+}
+
+impl ServerId {
+    /// Returns whether `other` is another server, or `None` if that is unknown, as behind a proxy
+    /// for a user who may not send `INFO`.
+    pub(crate) fn differs_from(&self, other: &Self) -> Option<bool> {
+        match (&self.run_id, &other.run_id) {
+            (Some(one), Some(other)) => Some(one != other),
+            _ => (self.peer != other.peer).then_some(true),
+        }
+    }
 }
 
 /// A connection that has completed the handshake.
@@ -31,6 +52,7 @@ pub(crate) struct Connection {
     pub(crate) stream: Stream,
     pub(crate) reader: ReplyReader,
     pub(crate) hello: HelloReply,
+    pub(crate) server: ServerId,
     /// Reports the connection as closed to the metrics when it is dropped.
     pub(crate) metrics_guard: ConnectionGuard,
 }
@@ -57,11 +79,12 @@ pub(crate) async fn dial(
     let attempt = ConnectAttempt::start(addr, config);
     let mut stream = open_stream(addr, config).await?;
     let mut reader = ReplyReader::new();
-    let hello = handshake(&mut stream, &mut reader, config, options).await?;
+    let (hello, run_id) = handshake(&mut stream, &mut reader, config, options).await?;
     if options.requires_primary && hello.is_replica {
         return Err("the server is a replica".into());
     }
-    Ok(Connection { stream, reader, hello, metrics_guard: attempt.succeed() })
+    let server = ServerId { run_id, peer: stream.peer_addr() };
+    Ok(Connection { stream, reader, hello, server, metrics_guard: attempt.succeed() })
 }
 
 async fn open_stream(addr: &NodeAddr, config: &Config) -> Result<Stream, NodeError> {

@@ -12,7 +12,7 @@ mod tls;
 #[cfg(feature = "tls")]
 mod verifier;
 
-pub(crate) use dial::{ConnectOptions, Connection, dial};
+pub(crate) use dial::{ConnectOptions, Connection, ServerId, dial};
 pub(crate) use error::NodeError;
 pub use resolve::Resolver;
 pub(crate) use resolve::SharedResolver;

@@ -1,4 +1,4 @@
-//! A pool of dedicated connections for blocking commands and `WATCH` transactions.
+//! A pool of dedicated connections for blocking commands, `WATCH` and writes with `WAIT`.
 //!
 //! The number of connections per node is limited. A connection returns to the pool only if no reply
 //! is outstanding. Cancelling a call closes its connection, which also unblocks the command on the
@@ -12,21 +12,30 @@ use std::time::Duration;
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::{FailureReason, NodeInfo, NodeShared, RETIRED, RequestFailure};
+use super::{FailureReason, Lease, MultiOutcome, NodeInfo, NodeShared, RequestFailure, Usage};
 use crate::addr::NodeAddr;
 use crate::credentials::Credentials;
-use crate::net::{ConnectOptions, Connection, dial};
-use crate::protocol::next_reply;
+use crate::net::{ConnectOptions, Connection};
+use crate::protocol::{error_text, next_reply};
 use crate::request::Body;
 use crate::value::Value;
 
-/// Maximum number of idle connections per node.
-const IDLE_MAX: usize = 8;
-/// A connection that has been idle for this long is not reused.
+/// A connection that has been idle for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Commands are encoded and written in pieces of about this size.
+const WRITE_BYTES: usize = 64 << 10;
+
+/// Why a connection is needed. Each purpose has its own limit, so that idle workers or a stopped
+/// replica cannot starve the others.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Purpose {
+    Blocking,
+    Watch,
+    Wait,
+}
 
 /// The dedicated connections of one node.
 #[derive(Debug)]
@@ -34,102 +43,129 @@ pub(crate) struct Pool {
     addr: NodeAddr,
     shared: Arc<NodeShared>,
     node_info: Arc<NodeInfo>,
-    /// Each idle connection, with the credentials that it authenticated with and its last use.
-    idle: Mutex<Vec<(Connection, Option<Credentials>, Instant)>>,
-    permits: Arc<Semaphore>,
+    /// Each idle connection, with its last use.
+    idle: Mutex<Vec<(Pooled, Instant)>>,
+    permits: [Arc<Semaphore>; 3],
+    rerouted: Notify,
+}
+
+#[derive(Debug)]
+struct Pooled {
+    connection: Connection,
+    lease: Arc<Lease>,
+    /// The credentials that the connection authenticated with.
+    credentials: Option<Credentials>,
 }
 
 /// A connection that is checked out of the pool.
 #[derive(Debug)]
 pub(crate) struct ExclusiveConnection {
-    connection: Option<Connection>,
-    credentials: Option<Credentials>,
+    /// `None` during a call, and after a call has failed or has been cancelled.
+    pooled: Option<Pooled>,
     pool: Arc<Pool>,
-    /// Whether no reply is outstanding and the connection has no server-side state, such as
-    /// `WATCH`.
-    is_reusable: bool,
+    /// Whether the connection has no state that the next user must not inherit, such as `WATCH`.
+    pub(crate) is_reusable: bool,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Pool {
     pub(super) fn new(addr: NodeAddr, shared: Arc<NodeShared>, node_info: Arc<NodeInfo>) -> Self {
-        let permits = Arc::new(Semaphore::new(shared.config.exclusive_connections_max));
-        Self { addr, shared, node_info, idle: Mutex::default(), permits }
+        let limit = shared.config.exclusive_connections_max.min(Semaphore::MAX_PERMITS);
+        let permits = std::array::from_fn(|_| Arc::new(Semaphore::new(limit)));
+        Self { addr, shared, node_info, idle: Mutex::default(), permits, rerouted: Notify::new() }
     }
 
-    /// Returns an idle connection or opens a new one. Connecting is limited by `deadline` and by
-    /// the connect timeout. Fails with `Overloaded` if the pool is at its limit.
+    /// Returns an idle connection or opens a new one. At the limit, waits for a connection in FIFO
+    /// order, and fails with `Overloaded` at `deadline`.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
-        deadline: Option<Instant>,
+        purpose: Purpose,
+        deadline: Instant,
     ) -> Result<ExclusiveConnection, RequestFailure> {
-        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
-            self.shared.counters.overloaded.add(1);
-            return Err(RequestFailure::unsent(FailureReason::Overloaded));
+        let acquire = async {
+            let permit = self.permits[purpose as usize].clone().acquire_owned();
+            let Ok(Ok(_permit)) = timeout_at(deadline, permit).await else {
+                self.shared.counters.overloaded.add(1);
+                return Err(FailureReason::Overloaded);
+            };
+            let pooled = match self.take_idle() {
+                Some(pooled) => pooled,
+                None => self.connect(deadline).await?,
+            };
+            let (pooled, pool) = (Some(pooled), self.clone());
+            Ok(ExclusiveConnection { pooled, pool, is_reusable: true, _permit })
         };
-        // If the credentials change during the handshake, the connection is merely not reused.
-        let credentials = self.shared.config.current_credentials.borrow().clone();
-        let connection = match self.take_idle(&credentials) {
-            Some(connection) => connection,
-            None => {
-                self.shared.counters.exclusive_dials.add(1);
-                let config = &self.shared.config;
-                let options = self.node_info.connect_options(ConnectOptions::default());
-                let limit = Instant::now() + config.connect_timeout;
-                let until = deadline.map_or(limit, |deadline| deadline.min(limit));
-                let result = tokio::select! {
-                    biased;
-                    () = self.node_info.retired.wait() => {
-                        return Err(RequestFailure::unsent(FailureReason::Rerouted));
-                    }
-                    result = timeout_at(until, dial(&self.addr, config, options)) => result,
-                };
-                if !matches!(result, Ok(Ok(_))) {
-                    self.shared.connection_failed();
-                }
-                match result {
-                    Ok(Ok(connection)) => connection,
-                    Ok(Err(error)) => {
-                        return Err(RequestFailure::unsent(FailureReason::Unavailable(
-                            error.cause,
-                        )));
-                    }
-                    Err(_) if until < limit => {
-                        return Err(RequestFailure::unsent(FailureReason::Timeout));
-                    }
-                    Err(_) => {
-                        let cause = "connection timed out".into();
-                        return Err(RequestFailure::unsent(FailureReason::Unavailable(cause)));
-                    }
-                }
-            }
-        };
-        let (connection, pool) = (Some(connection), self.clone());
-        Ok(ExclusiveConnection {
-            connection,
-            credentials,
-            pool,
-            is_reusable: true,
-            _permit: permit,
-        })
+        tokio::select! {
+            biased;
+            () = self.rerouted.notified() => Err(RequestFailure::unsent(FailureReason::Rerouted)),
+            result = acquire => result.map_err(RequestFailure::unsent),
+        }
     }
 
-    fn take_idle(&self, current: &Option<Credentials>) -> Option<Connection> {
+    /// Sends `bodies` on one connection. See [`ExclusiveConnection::call`].
+    pub(crate) async fn call(
+        self: &Arc<Self>,
+        purpose: Purpose,
+        bodies: &[&Body],
+        deadline: Instant,
+    ) -> MultiOutcome {
+        match self.acquire(purpose, deadline).await {
+            Ok(mut connection) => connection.call(bodies, Some(deadline)).await,
+            Err(failure) => (Vec::new(), Some(failure)),
+        }
+    }
+
+    async fn connect(&self, deadline: Instant) -> Result<Pooled, FailureReason> {
+        self.shared.counters.exclusive_dials.add(1);
+        let config = &self.shared.config;
+        // If the credentials change during the handshake, the connection is merely not reused.
+        let credentials = config.current_credentials.borrow().clone();
+        let options = ConnectOptions::default();
+        let connect = self.node_info.connect(&self.addr, config, options, Usage::Dedicated);
+        let result = timeout_at(deadline, connect).await;
+        if !matches!(result, Ok(Ok(_))) {
+            self.report_failure();
+        }
+        let result = result.map_err(|_| FailureReason::Timeout)?;
+        let (connection, lease) = result.map_err(FailureReason::Unavailable)?;
+        Ok(Pooled { connection, lease, credentials })
+    }
+
+    fn report_failure(&self) {
+        self.shared.connection_failed();
+        self.node_info.health.report_failure();
+    }
+
+    fn take_idle(&self) -> Option<Pooled> {
         let mut idle = self.idle.lock();
-        while let Some((mut connection, credentials, since)) = idle.pop() {
-            if credentials == *current
-                && since.elapsed() < IDLE_TIMEOUT
-                && is_open_and_idle(&mut connection)
-            {
-                return Some(connection);
+        while let Some((mut pooled, since)) = idle.pop() {
+            if self.is_usable(&mut pooled, since) {
+                return Some(pooled);
             }
         }
         None
     }
 
+    fn is_usable(&self, pooled: &mut Pooled, idle_since: Instant) -> bool {
+        pooled.credentials == *self.shared.config.current_credentials.borrow()
+            && idle_since.elapsed() < IDLE_TIMEOUT
+            && !pooled.lease.is_revoked()
+            && is_open_and_idle(&mut pooled.connection)
+    }
+
+    /// Closes the idle connections that can no longer be used.
+    pub(crate) fn close_expired(&self) {
+        self.idle.lock().retain_mut(|(pooled, since)| self.is_usable(pooled, *since));
+    }
+
     /// Closes the idle connections.
     pub(crate) fn close_idle(&self) {
         self.idle.lock().clear();
+    }
+
+    /// Fails the callers that wait for a connection, so that they route their requests again.
+    pub(super) fn reroute_waiting(&self) {
+        self.rerouted.notify_waiters();
     }
 }
 
@@ -142,81 +178,75 @@ fn is_open_and_idle(connection: &mut Connection) -> bool {
 }
 
 impl ExclusiveConnection {
-    /// Sends `bodies` in one write and returns one reply for each. If `deadline` passes, the
-    /// connection is closed.
+    /// Sends `bodies` and returns their replies, and the failure if some are missing. The
+    /// connection is closed after any failure, and is never replaced by another one.
     pub(crate) async fn call(
         &mut self,
         bodies: &[&Body],
         deadline: Option<Instant>,
-    ) -> Result<Vec<Value>, RequestFailure> {
-        let Some(connection) = &mut self.connection else {
-            return Err(RequestFailure::unsent(FailureReason::Closed));
+    ) -> MultiOutcome {
+        let mut replies = Vec::with_capacity(bodies.len());
+        let unsent = |reason| (Vec::new(), Some(RequestFailure::unsent(reason)));
+        let Some(mut pooled) = self.pooled.take() else {
+            return unsent(FailureReason::Unavailable("the connection was lost".into()));
         };
-        self.is_reusable = false;
-        let retired = &self.pool.node_info.retired;
-        if retired.is_set() {
-            return Err(RequestFailure::unsent(FailureReason::Rerouted));
+        if pooled.lease.is_expired() {
+            return unsent(FailureReason::Rerouted);
         }
+        if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            return unsent(FailureReason::Timeout);
+        }
+        let reason = tokio::select! {
+            biased;
+            () = pooled.lease.expired() => Some(FailureReason::Rerouted),
+            result = exchange(&mut pooled.connection, bodies, &mut replies) => {
+                result.err().map(FailureReason::Disconnected)
+            }
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                self.pool.shared.counters.timeouts.add(1);
+                Some(FailureReason::Timeout)
+            }
+        };
+        match reason {
+            None => self.pooled = Some(pooled),
+            Some(FailureReason::Disconnected(_)) => self.pool.report_failure(),
+            Some(_) => {}
+        }
+        (replies, reason.map(|reason| RequestFailure { sent: true, reason }))
+    }
+}
+
+/// Writes and reads concurrently, because a server may stop reading until its replies are read.
+async fn exchange(
+    connection: &mut Connection,
+    bodies: &[&Body],
+    replies: &mut Vec<Value>,
+) -> Result<(), Arc<str>> {
+    let (mut input, mut output) = tokio::io::split(&mut connection.stream);
+    let write = async {
         let mut out = BytesMut::new();
-        bodies.iter().for_each(|body| body.write_frame(&mut out));
-        let exchange = async {
-            connection.stream.write_all(&out).await.map_err(crate::protocol::error_text)?;
-            connection.stream.flush().await.map_err(crate::protocol::error_text)?;
-            let mut replies = Vec::with_capacity(bodies.len());
-            for _ in bodies {
-                replies.push(next_reply(&mut connection.stream, &mut connection.reader).await?);
-            }
-            Ok(replies)
-        };
-        let exchange = async {
-            tokio::select! {
-                biased;
-                () = retired.wait() => Err(RETIRED.into()),
-                result = exchange => result,
-            }
-        };
-        let result = match deadline {
-            None => exchange.await,
-            Some(deadline) => match timeout_at(deadline, exchange).await {
-                Ok(result) => result,
-                Err(_) => {
-                    self.connection = None;
-                    self.pool.shared.counters.timeouts.add(1);
-                    return Err(RequestFailure { sent: true, reason: FailureReason::Timeout });
-                }
-            },
-        };
-        match result {
-            Ok(replies) => {
-                self.is_reusable = true;
-                Ok(replies)
-            }
-            Err(cause) => {
-                self.connection = None;
-                self.pool.shared.connection_failed();
-                Err(RequestFailure { sent: true, reason: FailureReason::Disconnected(cause) })
+        for (index, body) in bodies.iter().enumerate() {
+            body.write_frame(&mut out);
+            if out.len() >= WRITE_BYTES || index + 1 == bodies.len() {
+                output.write_all(&out).await.map_err(error_text)?;
+                out.clear();
             }
         }
-    }
-
-    /// Keeps the connection out of the pool, because it has state that the next user must not
-    /// inherit.
-    pub(crate) fn prevent_reuse(&mut self) {
-        self.is_reusable = false;
-    }
-
-    /// Allows the connection to return to the pool after its state has been cleared.
-    pub(crate) fn allow_reuse(&mut self) {
-        self.is_reusable = self.connection.is_some();
-    }
+        output.flush().await.map_err(error_text)
+    };
+    let read = async {
+        for _ in bodies {
+            replies.push(next_reply(&mut input, &mut connection.reader).await?);
+        }
+        Ok(())
+    };
+    tokio::try_join!(write, read).map(drop)
 }
 
 impl Drop for ExclusiveConnection {
     fn drop(&mut self) {
-        let Some(connection) = self.connection.take().filter(|_| self.is_reusable) else { return };
-        let mut idle = self.pool.idle.lock();
-        if idle.len() < IDLE_MAX {
-            idle.push((connection, self.credentials.take(), Instant::now()));
+        if let Some(pooled) = self.pooled.take().filter(|_| self.is_reusable) {
+            self.pool.idle.lock().push((pooled, Instant::now()));
         }
     }
 }

@@ -33,7 +33,9 @@ pub(super) fn notify(mut failed: FailedRequests, runtime: &Handle) {
                 let now = Instant::now();
                 failed.retain_mut(|(request, failure)| {
                     let is_expired = request.deadline <= now;
-                    if is_expired {
+                    if matches!(failure.reason, FailureReason::Overloaded) && is_expired {
+                        request.fail(failure.clone());
+                    } else if is_expired {
                         request.fail(RequestFailure {
                             sent: failure.sent,
                             reason: FailureReason::Timeout,

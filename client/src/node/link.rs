@@ -3,6 +3,10 @@
 //! Each connection has one task, so at most one connection attempt is in progress. Reads and writes
 //! make progress independently. The task keeps reading while a write is blocked, so client and
 //! server cannot deadlock when both send a lot of data.
+//!
+//! A connection that is silent, revoked or full of abandoned requests *drains*: it sends nothing
+//! new, and closes when no caller waits for it any more. Only the expiry of its lease ends a
+//! request before its deadline.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -13,21 +17,21 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
-use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::backoff::Backoff;
 use super::coalescer::WriteCoalescer;
-use super::mux::{FailureReason, Mux, PROBE_INTERVAL, PendingRequest, RequestFailure, State};
-use super::{RETIRED, failures};
-use crate::net::{Connection, Stream, dial};
+use super::mux::{FailureReason, Mux, PendingRequest, RequestFailure};
+use super::queue::State;
+use super::{Lease, Usage, failures};
+use crate::net::{Connection, Stream};
 use crate::protocol::{ReplyReader, error_text};
-use crate::topology::hints::Hint;
 use crate::value::Value;
 
-/// The resolution of deadlines for queued requests, while disconnected or blocked on a write.
+/// The resolution of deadlines for queued requests that cannot be sent yet.
 const TICK: Duration = Duration::from_millis(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// A connection is replaced if it has more than this many abandoned requests that are older than
 /// [`ORPHAN_AGE`]. Reading their replies would cost more than reconnecting.
 const ORPHANS_MAX: usize = 1024;
@@ -41,34 +45,33 @@ pub(super) async fn serve(mux: Arc<Mux>) {
     let mut last_error: Option<Arc<str>> = None;
     // Shared by all waits. Otherwise a series of short waits could postpone the sweep forever.
     let mut next_sweep_at = Instant::now();
-    while poll_fn(|cx| wait_for_work(&mux, cx)).await {
+    let usage = if mux.connect_options.tracking { Usage::Tracking } else { Usage::Shared };
+    while poll_fn(|cx| wait_for_work(&mux, last_error.is_some(), cx)).await {
         mux.shared.counters.dials.add(1);
-        let dial_result = {
-            let config = &mux.shared.config;
-            let options = mux.node_info.connect_options(mux.connect_options);
-            let dial = timeout(config.connect_timeout, dial(&mux.addr, config, options));
-            with_queue_sweep(&mux, &mut next_sweep_at, last_error.as_ref(), dial).await
-        };
+        let dialed_at = Instant::now();
+        let dial = mux.node_info.connect(&mux.addr, &mux.shared.config, mux.connect_options, usage);
+        let dial_result =
+            with_queue_sweep(&mux, &mut next_sweep_at, last_error.as_ref(), dial).await;
         let cause = match dial_result {
             None => return, // the mux was closed
-            Some(Ok(Ok(Connection { stream, reader, hello, metrics_guard }))) => {
+            Some(Ok((Connection { stream, reader, hello, server, metrics_guard }, lease))) => {
                 (failures, last_error) = (0, None);
-                mux.node_info.update_from_hello(&hello);
+                if mux.is_suspect() && !hello.is_replica {
+                    // If the address now leads to another primary, that is the successor.
+                    let is_stale = |it: &Lease| it.server.differs_from(&server) == Some(true);
+                    mux.node_info.health.revoke(Duration::ZERO, is_stale);
+                }
                 mux.mark_connected();
                 let up_since = Instant::now();
-                let mut link = Link::new(&mux, stream, reader);
+                let mut link = Link::new(&mux, stream, reader, lease);
                 let reason = poll_fn(|cx| link.poll(cx)).await;
                 metrics_guard.close();
-                // Do this first: invalidations for values read on this connection no longer arrive.
-                if let Some(cache) = &mux.shared.cache {
-                    cache.connection_lost(mux.id());
-                }
+                mux.forget_cached();
                 mux.mark_disconnected();
-                if matches!(reason, FailureReason::Closed) {
-                    let is_retired = mux.node_info.retired.is_set();
-                    return link.fail_all(&if is_retired { disconnected(RETIRED) } else { reason });
-                }
                 link.fail_all(&reason);
+                if matches!(reason, FailureReason::Closed | FailureReason::Rerouted) {
+                    continue;
+                }
                 mux.shared.connection_failed();
                 crate::observe::log::connection_lost(&mux.addr, &reason);
                 mux.shared.counters.disconnects.add(1);
@@ -84,36 +87,28 @@ pub(super) async fn serve(mux: Arc<Mux>) {
                     _ => continue,
                 }
             }
-            Some(Ok(Err(failure))) => failure.cause,
-            Some(Err(_)) => "connection timed out".into(),
+            Some(Err(cause)) => cause,
         };
         failures += 1;
         if failures >= 2 {
             mux.mark_down(&cause);
-            mux.shared.hints.raise(Hint::Unreachable);
         }
-        last_error = Some(cause);
-        if with_queue_sweep(
-            &mux,
-            &mut next_sweep_at,
-            last_error.as_ref(),
-            sleep(backoff.next_delay()),
-        )
-        .await
-        .is_none()
-        {
+        let pause = sleep_until(dialed_at + backoff.next_delay());
+        let cause = last_error.insert(cause);
+        if with_queue_sweep(&mux, &mut next_sweep_at, Some(cause), pause).await.is_none() {
             return;
         }
     }
 }
 
-/// Resolves to `true` when a request is queued, or to `false` when the mux is closed.
-fn wait_for_work(mux: &Mux, cx: &mut Context<'_>) -> Poll<bool> {
+/// Resolves to `true` when a connection is needed, or to `false` when the mux is closed. After a
+/// failure, the failure detector needs one even if there are no requests.
+fn wait_for_work(mux: &Mux, has_failed: bool, cx: &mut Context<'_>) -> Poll<bool> {
     let mut queue = mux.queue.lock();
     if queue.state == State::Closed {
         return Poll::Ready(false);
     }
-    if queue.requests.is_empty() {
+    if queue.is_empty() && !has_failed && !mux.is_suspect() {
         queue.waker = Some(cx.waker().clone());
         return Poll::Pending;
     }
@@ -129,7 +124,6 @@ async fn with_queue_sweep<T>(
     future: impl Future<Output = T>,
 ) -> Option<T> {
     let mut future = pin!(future);
-    let mut probed_at = None;
     loop {
         tokio::select! {
             output = &mut future => return Some(output),
@@ -140,15 +134,7 @@ async fn with_queue_sweep<T>(
                 }
                 let now = Instant::now();
                 let wait_max = mux.shared.config.unavailable_wait;
-                // Periodically release one request to probe for a promoted replica.
-                let mut should_probe = mux.is_down()
-                    && probed_at.is_none_or(|at: Instant| now - at >= PROBE_INTERVAL);
                 mux.fail_queued(|request| {
-                    if should_probe && request.may_probe && request.deadline > now && !request.is_orphan() {
-                        should_probe = false;
-                        probed_at = Some(now);
-                        return Some(FailureReason::Probe);
-                    }
                     if request.deadline <= now || request.is_orphan() {
                         return Some(FailureReason::Timeout);
                     }
@@ -165,6 +151,13 @@ struct Link<'m> {
     mux: &'m Mux,
     stream: Stream,
     reader: ReplyReader,
+    lease: Arc<Lease>,
+    /// Why the connection drains, unless its lease is the reason.
+    stalled: Option<&'static str>,
+    /// Whether requests were left in the queue, where no timer covers their deadlines.
+    has_backlog: bool,
+    /// The replies of one read, while the cache processes the invalidations that follow them.
+    held_replies: VecDeque<Value>,
     out: BytesMut,
     /// Whether the stream may be buffering written bytes.
     needs_flush: bool,
@@ -180,12 +173,16 @@ struct Link<'m> {
 }
 
 impl<'m> Link<'m> {
-    fn new(mux: &'m Mux, stream: Stream, reader: ReplyReader) -> Self {
+    fn new(mux: &'m Mux, stream: Stream, reader: ReplyReader, lease: Arc<Lease>) -> Self {
         let now = Instant::now();
         Self {
             mux,
             stream,
             reader,
+            lease,
+            stalled: None,
+            has_backlog: false,
+            held_replies: VecDeque::new(),
             out: BytesMut::new(),
             needs_flush: false,
             inflight: VecDeque::new(),
@@ -210,8 +207,12 @@ impl<'m> Link<'m> {
                 Poll::Ready(Ok(())) => false,
                 Poll::Ready(Err(reason)) => return Poll::Ready(reason),
             };
+            let in_flight = self.inflight.len();
             if let Poll::Ready(reason) = self.read(cx) {
                 return Poll::Ready(reason);
+            }
+            if self.has_backlog && self.inflight.len() < in_flight {
+                cx.waker().wake_by_ref(); // the replies have made room
             }
             if let Poll::Ready(reason) = self.poll_timeouts(cx) {
                 return Poll::Ready(reason);
@@ -227,12 +228,22 @@ impl<'m> Link<'m> {
     fn take_queued(&mut self, cx: &mut Context<'_>) -> Result<bool, FailureReason> {
         let mut queue = self.mux.queue.lock();
         if queue.state == State::Closed {
-            return Err(FailureReason::Closed);
+            return Err(self.mux.closed_reason());
+        }
+        let is_revoked = self.lease.is_revoked();
+        if is_revoked && (self.inflight.is_empty() || self.lease.is_expired()) {
+            return Err(FailureReason::Rerouted);
         }
         if !self.out.is_empty() {
+            self.has_backlog = true;
             return Ok(false);
         }
-        if queue.requests.is_empty() {
+        let is_draining = is_revoked || self.stalled.is_some();
+        if queue.has_waiting() && !is_draining {
+            queue.admit_waiting(self.mux.completed(), &self.mux.shared.config);
+        }
+        self.has_backlog = is_draining || queue.has_waiting();
+        if queue.admitted.is_empty() || is_draining {
             self.coalescer.finish_write();
             match &mut queue.waker {
                 Some(waker) if waker.will_wake(cx.waker()) => {}
@@ -240,7 +251,7 @@ impl<'m> Link<'m> {
             }
             return Ok(true);
         }
-        if self.coalescer.should_yield(queue.requests.len(), self.inflight.len()) {
+        if self.coalescer.should_yield(queue.admitted.len(), self.inflight.len()) {
             drop(queue);
             let mut yield_now = pin!(tokio::task::yield_now());
             return Ok(yield_now.as_mut().poll(cx).is_pending());
@@ -248,10 +259,11 @@ impl<'m> Link<'m> {
         self.coalescer.finish_write();
         std::mem::swap(&mut self.out, &mut queue.out);
         let mut earliest = None;
-        for mut request in queue.requests.drain(..) {
+        let check_after = ORPHAN_AGE.min(self.mux.shared.config.unresponsive_after);
+        for mut request in queue.admitted.drain(..) {
             request.stream_offset = self.bytes_taken;
             self.bytes_taken += request.bytes as u64;
-            let check_at = request.deadline.min(request.queued_at + ORPHAN_AGE);
+            let check_at = request.deadline.min(request.queued_at + check_after);
             earliest = Some(earliest.map_or(check_at, |at: Instant| at.min(check_at)));
             self.inflight.push_back(request);
         }
@@ -303,15 +315,20 @@ impl<'m> Link<'m> {
     /// Delivers all complete replies to their callers.
     fn deliver_replies(&mut self) -> Result<(), FailureReason> {
         self.last_read = Instant::now();
+        if self.stalled.is_some() && self.mux.is_silent() {
+            self.stalled = None;
+            self.mux.set_silent(false);
+        }
         let (mut requests, mut bytes, mut orphans) = (0, 0, 0);
+        let read_ahead = self.read_ahead();
         let outcome = loop {
-            match self.reader.next() {
-                // On a shared connection, only the cache subscribes to push messages.
-                Ok(Some(Value::Push(items))) => {
-                    if let Some(cache) = &self.mux.shared.cache {
-                        cache.handle_push(self.mux.id(), &items);
-                    }
-                }
+            let next = match (self.held_replies.pop_front(), &read_ahead) {
+                (Some(value), _) => Ok(Some(value)),
+                (None, Ok(())) => self.reader.next(),
+                (None, Err(reason)) => break Err(reason.clone()),
+            };
+            match next {
+                Ok(Some(Value::Push(_))) => {}
                 Ok(Some(value)) => {
                     let Some(request) = self.inflight.front_mut() else {
                         break Err(FailureReason::Protocol(
@@ -341,6 +358,20 @@ impl<'m> Link<'m> {
         outcome
     }
 
+    /// With a cache, applies all invalidations that have arrived and holds back the replies. The
+    /// invalidation that a write causes follows its reply, and must be applied before the caller
+    /// continues.
+    fn read_ahead(&mut self) -> Result<(), FailureReason> {
+        let Some(cache) = &self.mux.shared.cache else { return Ok(()) };
+        while let Some(value) = self.reader.next().map_err(|it| FailureReason::Protocol(it.0))? {
+            match value {
+                Value::Push(items) => cache.handle_push(self.mux.id(), &items),
+                reply => self.held_replies.push_back(reply),
+            }
+        }
+        Ok(())
+    }
+
     fn arm_timer(&mut self, at: Instant) {
         if self.timer_at.is_none_or(|armed| at < armed) {
             self.timer_at = Some(at);
@@ -350,56 +381,60 @@ impl<'m> Link<'m> {
 
     /// Fails requests whose deadline has passed. Resolves if the connection should be closed.
     fn poll_timeouts(&mut self, cx: &mut Context<'_>) -> Poll<FailureReason> {
-        if !self.out.is_empty() && self.timer_at.is_none_or(|at| at > Instant::now() + TICK) {
-            // The write is blocked. Queued requests are not in `inflight`, so no timer covers their
-            // deadlines.
-            self.arm_timer(Instant::now() + TICK);
-        }
-        while self.timer_at.is_some() && self.timer.as_mut().poll(cx).is_ready() {
+        loop {
+            if self.has_backlog || !self.out.is_empty() {
+                self.arm_timer(Instant::now() + TICK);
+            }
+            if self.timer_at.is_none() || self.timer.as_mut().poll(cx).is_pending() {
+                return Poll::Pending;
+            }
             self.timer_at = None;
-            let now = Instant::now();
-            let written = self.bytes_written;
-            let (mut next, mut old_orphans, mut expired) = (None, 0, 0u64);
-            for request in &mut self.inflight {
-                if request.is_orphan() {
-                    old_orphans += usize::from(now - request.queued_at >= ORPHAN_AGE);
-                } else if request.deadline <= now {
-                    expired += 1;
-                    // Report the request as sent even if it is still buffered, because it may yet
-                    // be written.
-                    request.fail(RequestFailure { sent: true, reason: FailureReason::Timeout });
-                } else {
-                    next =
-                        Some(next.map_or(request.deadline, |at: Instant| at.min(request.deadline)));
-                }
+            if let Err(reason) = self.check_timeouts() {
+                return Poll::Ready(reason);
             }
-            let is_unresponsive = self.inflight.front().is_some_and(|request| {
-                request.stream_offset < written
-                    && now - self.last_read.max(request.queued_at)
-                        >= self.mux.shared.config.unresponsive_after
-            });
-            if is_unresponsive {
-                return Poll::Ready(disconnected("the server is not responding"));
-            }
-            if old_orphans > ORPHANS_MAX {
-                return Poll::Ready(disconnected("too many abandoned requests"));
-            }
-            if !self.out.is_empty() {
-                self.mux.fail_queued(|request| {
-                    (request.deadline <= now).then_some(FailureReason::Timeout)
-                });
-            }
-            if expired > 0 {
-                self.mux.shared.counters.timeouts.add(expired);
-            }
-            // While requests are in flight, also check periodically for an unresponsive server and
-            // for orphans.
-            if !self.inflight.is_empty() {
-                let check_at = now + ORPHAN_AGE;
-                self.arm_timer(next.map_or(check_at, |next| next.min(check_at)));
+            if self.has_backlog || self.stalled.is_some() {
+                cx.waker().wake_by_ref(); // the state of the queue may have changed
             }
         }
-        Poll::Pending
+    }
+
+    fn check_timeouts(&mut self) -> Result<(), FailureReason> {
+        let now = Instant::now();
+        let (mut next, mut old_orphans) = (None, 0);
+        for request in &mut self.inflight {
+            if request.is_orphan() {
+                old_orphans += usize::from(now - request.queued_at >= ORPHAN_AGE);
+            } else if request.deadline <= now {
+                self.mux.shared.counters.timeouts.add(1);
+                // Report the request as sent even if it is still buffered, because it may yet be
+                // written.
+                request.fail(RequestFailure { sent: true, reason: FailureReason::Timeout });
+            } else {
+                next = Some(next.map_or(request.deadline, |at: Instant| at.min(request.deadline)));
+            }
+        }
+        if self.has_backlog {
+            self.mux.fail_queued(|request| {
+                (request.deadline <= now || request.is_orphan()).then_some(FailureReason::Timeout)
+            });
+        }
+        let silent_at = self.inflight.front().map(|request| {
+            self.last_read.max(request.queued_at) + self.mux.shared.config.unresponsive_after
+        });
+        let is_silent = silent_at.is_some_and(|at| at <= now);
+        self.mux.set_silent(is_silent);
+        self.stalled = match is_silent {
+            true => Some("the server is not responding"),
+            false => (old_orphans > ORPHANS_MAX).then_some("too many abandoned requests"),
+        };
+        if let (Some(cause), None) = (self.stalled, next) {
+            return Err(disconnected(cause));
+        }
+        if let Some(silent_at) = silent_at {
+            let times = [next, Some(silent_at).filter(|_| !is_silent)];
+            self.arm_timer(times.into_iter().flatten().fold(now + ORPHAN_AGE, Instant::min));
+        }
+        Ok(())
     }
 
     /// Fails all in-flight requests after the connection has ended, and reports for each one

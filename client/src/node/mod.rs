@@ -5,33 +5,39 @@ mod budget;
 mod coalescer;
 mod exclusive;
 mod failures;
+mod health;
 mod link;
 mod mux;
+mod queue;
 mod registry;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::addr::NodeAddr;
 use crate::builder::Config;
 use crate::cache::Cache;
 use crate::events::{EventBus, TopologyEvent};
-use crate::lifecycle::{Latch, Lifecycle};
-use crate::net::ConnectOptions;
-use crate::protocol::HelloReply;
+use crate::lifecycle::Lifecycle;
+use crate::net::{ConnectOptions, Connection, dial};
+use crate::protocol::{HelloReply, ServerMode};
 use crate::slot::Slot;
 use crate::stats::Counters;
 use crate::topology::hints::{Hint, Hints};
 
 pub(crate) use backoff::Backoff;
 pub(crate) use budget::RetryBudget;
-pub(crate) use exclusive::{ExclusiveConnection, Pool};
+pub(crate) use exclusive::{ExclusiveConnection, Pool, Purpose};
+pub(crate) use health::{Health, Lease, Usage};
 pub use mux::CircuitState;
-pub(crate) use mux::{FailureReason, Mux, Outcome, RequestFailure, SendOptions};
+pub(crate) use mux::{
+    FailureReason, MultiOutcome, Mux, Outcome, RequestFailure, SendOptions, last_reply,
+};
 pub(crate) use registry::Registry;
 
 /// State shared by all nodes of a client.
@@ -45,9 +51,6 @@ pub(crate) struct NodeShared {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) runtime: Handle,
 }
-
-/// The cause that is reported to the requests of a retired node.
-const RETIRED: &str = "the node is no longer the primary";
 
 impl NodeShared {
     /// Records that a connection to a data node failed. With Sentinel, that may be the only sign of
@@ -72,7 +75,10 @@ pub(crate) struct NodeInfo {
     /// Whether Sentinel named the node as the primary, so that new connections verify its role.
     requires_primary: AtomicBool,
     /// Set when Sentinel has replaced this primary. See [`NodeHandle::retire`].
-    retired: Latch,
+    is_retired: AtomicBool,
+    /// Whether only the server's identity can show that the address now leads to another server.
+    is_movable: AtomicBool,
+    pub(crate) health: Health,
 }
 
 impl NodeInfo {
@@ -94,15 +100,48 @@ impl NodeInfo {
         self.requires_primary.store(true, Ordering::Release);
     }
 
-    /// Returns `options` with the role check that the node needs.
-    fn connect_options(&self, options: ConnectOptions) -> ConnectOptions {
-        let requires_primary = self.requires_primary.load(Ordering::Acquire);
-        ConnectOptions { requires_primary, ..options }
+    /// Makes all new connections identify their server.
+    pub(crate) fn set_movable(&self) {
+        self.is_movable.store(true, Ordering::Release);
     }
 
-    fn update_from_hello(&self, hello: &HelloReply) {
+    pub(crate) fn is_movable(&self) -> bool {
+        self.is_movable.load(Ordering::Acquire)
+    }
+
+    fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::SeqCst)
+    }
+
+    /// Opens a connection within the connect timeout, and registers it with the failure detector.
+    pub(crate) async fn connect(
+        &self,
+        addr: &NodeAddr,
+        config: &Config,
+        options: ConnectOptions,
+        usage: Usage,
+    ) -> Result<(Connection, Arc<Lease>), Arc<str>> {
+        let requires_primary = self.requires_primary.load(Ordering::Acquire);
+        let options = ConnectOptions { requires_primary, identifies: self.is_movable(), ..options };
+        // The box keeps the futures of requests small.
+        let result = timeout(config.connect_timeout, Box::pin(dial(addr, config, options))).await;
+        let connection = result.map_err(|_| "connection timed out")??;
+        let hello = &connection.hello;
         self.availability_zone.lock().clone_from(&hello.availability_zone);
         self.is_tsubame.store(hello.is_tsubame, Ordering::Relaxed);
+        self.report_role(hello);
+        let lease = self.health.lease(usage, connection.server.clone());
+        if self.is_retired() {
+            self.health.revoke(Duration::ZERO, |_| true);
+        }
+        Ok((connection, lease))
+    }
+
+    /// Records the role of a standalone server. A cluster node redirects when it is demoted.
+    pub(crate) fn report_role(&self, hello: &HelloReply) {
+        if hello.mode == ServerMode::Standalone {
+            self.health.report_role(hello.is_replica);
+        }
     }
 
     fn is_tsubame(&self) -> bool {
@@ -178,16 +217,31 @@ impl NodeHandle {
         self.muxes.iter().chain([&self.replica_mux])
     }
 
+    /// Iterates over the first shared connection, and the other regular ones that are open.
+    pub(crate) fn heartbeat_muxes(&self) -> impl Iterator<Item = &Arc<Mux>> {
+        self.muxes[..1].iter().chain(self.muxes[1..].iter().filter(|mux| mux.is_connected()))
+    }
+
     /// Fails the requests that are waiting for a connection, so that their callers route them
     /// again.
     pub(crate) fn reroute_waiting(&self) {
         self.muxes().for_each(|mux| mux.reroute_waiting());
+        if self.is_suspect() || self.is_retired() {
+            self.pool.reroute_waiting();
+        }
+    }
+
+    /// Withdraws the selected connections from use. Their commands in flight get `grace` to finish.
+    pub(crate) fn revoke(&self, grace: Duration, is_selected: impl Fn(&Lease) -> bool) {
+        self.info.health.revoke(grace, is_selected);
+        self.muxes().for_each(|mux| mux.wake());
     }
 
     /// Closes the shared connections permanently, and the idle dedicated connections.
     pub(crate) fn close(&self) {
         self.muxes().for_each(|mux| mux.close());
         self.pool.close_idle();
+        self.info.health.wake();
     }
 
     /// Stops all use of a former primary, which may still acknowledge writes that will be lost.
@@ -195,17 +249,18 @@ impl NodeHandle {
     /// Requests that were not sent are routed again. Those that were sent fail as if the connection
     /// had been lost. The handle must already have been removed from the view and the registry.
     pub(crate) fn retire(&self) {
-        self.info.retired.set();
+        self.info.is_retired.store(true, Ordering::SeqCst);
+        self.revoke(Duration::ZERO, |_| true);
         self.close();
     }
 
     pub(crate) fn is_retired(&self) -> bool {
-        self.info.retired.is_set()
+        self.info.is_retired()
     }
 
-    /// Returns `true` if all regular connections are down, or if the replica connection is down.
-    pub(crate) fn is_down(&self) -> bool {
-        self.muxes.iter().all(|mux| mux.is_down()) || self.replica_mux.is_down()
+    /// Returns `true` if a shared connection is down or silent, or the node has left its cluster.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.muxes().any(|mux| mux.is_suspect()) || self.info.health.is_removed()
     }
 }
 

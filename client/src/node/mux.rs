@@ -4,30 +4,31 @@
 //! Entries stay in wire order and outlive the futures that wait for them. If a future is dropped,
 //! its reply is read and discarded, so it can never reach another caller.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::task::Waker;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
-use super::failures::{self, FailedRequests};
-use super::{NodeInfo, NodeShared, link};
+use super::queue::{Load, Queue, State};
+use super::{NodeInfo, NodeShared, failures, link};
 use crate::addr::NodeAddr;
 use crate::net::ConnectOptions;
 use crate::observe::OperationHandle;
 use crate::request::Body;
-use crate::table::known;
 use crate::value::Value;
 
 /// The reply to one command, or the reason why there is none.
 pub(crate) type Outcome = Result<Value, RequestFailure>;
 /// The replies received for a group of commands, and the failure if some are missing.
 pub(crate) type MultiOutcome = (Vec<Value>, Option<RequestFailure>);
+
+/// Returns the outcome of the last command of a group.
+pub(crate) fn last_reply((mut values, failure): MultiOutcome) -> Outcome {
+    failure.map_or_else(|| Ok(values.pop().unwrap_or(Value::Null)), Err)
+}
 
 /// A request ended without a reply.
 #[derive(Debug, Clone)]
@@ -43,11 +44,10 @@ pub(crate) enum FailureReason {
     Disconnected(Arc<str>),
     Unavailable(Arc<str>),
     Protocol(&'static str),
+    /// The request timed out while it waited for capacity.
     Overloaded,
-    /// The topology changed while the request was queued. The caller should route it again.
+    /// The topology changed, or the node was replaced. The caller should route the request again.
     Rerouted,
-    /// The node is unreachable. The caller may use the request to probe for a promoted replica.
-    Probe,
     Closed,
 }
 
@@ -84,9 +84,9 @@ enum Completion {
 pub(super) struct PendingRequest {
     completion: Completion,
     /// The number of replies still expected, including those that are discarded.
-    replies_left: u32,
+    pub(super) replies_left: u32,
     /// Whether each command is preceded by `ASKING`, whose reply is discarded.
-    asking: bool,
+    pub(super) asking: bool,
     /// Whether the next reply belongs to `CLIENT TRACE` and must be discarded.
     traced: bool,
     command_count: u32,
@@ -96,8 +96,6 @@ pub(super) struct PendingRequest {
     pub(super) stream_offset: u64,
     pub(super) queued_at: Instant,
     pub(super) deadline: Instant,
-    /// Whether the request may be released to probe for a promoted replica.
-    pub(super) may_probe: bool,
 }
 
 /// Options for submitting a request to a connection.
@@ -108,8 +106,6 @@ pub(crate) struct SendOptions<'a> {
     /// The distributed trace of the commands. It is sent only to servers that support
     /// `CLIENT TRACE`.
     pub(crate) trace: Option<&'a str>,
-    /// Allows the request to fail with [`FailureReason::Probe`] while the node is unreachable.
-    pub(crate) may_probe: bool,
     /// When the request started to wait for the node.
     pub(crate) queued_at: Instant,
     pub(crate) deadline: Instant,
@@ -117,7 +113,7 @@ pub(crate) struct SendOptions<'a> {
 
 impl<'a> SendOptions<'a> {
     pub(crate) fn new(deadline: Instant) -> Self {
-        Self { asking: false, trace: None, may_probe: true, queued_at: Instant::now(), deadline }
+        Self { asking: false, trace: None, queued_at: Instant::now(), deadline }
     }
 
     /// Attaches the trace of `operation`.
@@ -168,6 +164,11 @@ impl PendingRequest {
         }
     }
 
+    /// Moves the request out, and leaves an orphan in its place.
+    pub(super) fn take(&mut self) -> Self {
+        Self { completion: std::mem::replace(&mut self.completion, Completion::One(None)), ..*self }
+    }
+
     /// Returns `true` if the caller is no longer waiting for the reply.
     pub(super) fn is_orphan(&self) -> bool {
         match &self.completion {
@@ -181,26 +182,6 @@ impl PendingRequest {
     }
 }
 
-#[derive(Debug, Default, PartialEq, Eq, Clone, Copy)]
-pub(super) enum State {
-    /// The connection task has not been started.
-    #[default]
-    Idle,
-    Running,
-    Closed,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Queue {
-    pub(super) out: BytesMut,
-    pub(super) requests: VecDeque<PendingRequest>,
-    /// Set while the connection task is waiting for new requests.
-    pub(super) waker: Option<Waker>,
-    pub(super) state: State,
-    submitted: usize,
-    submitted_bytes: usize,
-}
-
 /// A multiplexed connection to one node.
 #[derive(Debug)]
 pub(crate) struct Mux {
@@ -210,24 +191,27 @@ pub(crate) struct Mux {
     pub(super) connect_options: ConnectOptions,
     pub(super) node_info: Arc<NodeInfo>,
     pub(super) queue: Mutex<Queue>,
-    /// The number of commands that completed or failed. `submitted` minus this is the number of
-    /// outstanding commands.
+    /// The number of commands that completed or failed after they had left the queue.
     completed: AtomicUsize,
     completed_bytes: AtomicUsize,
     down: AtomicBool,
+    /// Whether a reply is overdue. It stays set until data arrives, on this or a new connection.
+    silent: AtomicBool,
+    /// Held while a probe of the failure detector is outstanding.
+    pub(crate) probe_permit: Arc<Semaphore>,
     circuit: Mutex<Circuit>,
     pub(super) connected: AtomicBool,
     successes: AtomicU64,
 }
 
-/// The interval between probe requests while a node is unreachable.
-pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause between the trial requests that an open circuit breaker lets through.
+const TRIAL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Circuit breaker state: since when a node has been unreachable, and why.
 #[derive(Debug, Default)]
 struct Circuit {
     down_since: Option<Instant>,
-    probed_at: Option<Instant>,
+    tried_at: Option<Instant>,
     cause: Option<Arc<str>>,
 }
 
@@ -246,17 +230,8 @@ pub enum CircuitState {
     Closed,
     /// The node has been unreachable for longer than
     /// [`unavailable_wait`](crate::ClientBuilder::unavailable_wait), so commands fail immediately.
-    /// Ten requests per second are let through to detect recovery.
+    /// One request at a time still waits, and the client keeps trying to connect.
     Open,
-}
-
-/// Appends a `CLIENT TRACE` that applies to the next `commands` commands.
-#[cold]
-fn write_trace(trace: &str, commands: u32, out: &mut BytesMut) {
-    let mut body = Body::new(&known::CLIENT_TRACE);
-    body.push(trace.as_bytes());
-    body.push(itoa::Buffer::new().format(commands).as_bytes());
-    body.write_frame(out);
 }
 
 impl Mux {
@@ -278,6 +253,8 @@ impl Mux {
             completed: AtomicUsize::new(0),
             completed_bytes: AtomicUsize::new(0),
             down: AtomicBool::new(false),
+            silent: AtomicBool::new(false),
+            probe_permit: Arc::new(Semaphore::new(1)),
             connected: AtomicBool::new(false),
             successes: AtomicU64::new(0),
         }
@@ -314,7 +291,7 @@ impl Mux {
         options: SendOptions<'_>,
         completion: Completion,
     ) -> Result<(), RequestFailure> {
-        let SendOptions { asking, trace, may_probe, queued_at, deadline } = options;
+        let SendOptions { asking, trace, queued_at, deadline } = options;
         let reply_count = if asking { 2 * count } else { count };
         let trace = trace.filter(|_| self.node_info.is_tsubame());
         let config = &self.shared.config;
@@ -326,42 +303,22 @@ impl Mux {
         if queue.state == State::Closed {
             return Err(RequestFailure::unsent(self.closed_reason()));
         }
-        let requests = queue.submitted.wrapping_sub(self.completed.load(Ordering::Relaxed));
-        let bytes =
-            queue.submitted_bytes.wrapping_sub(self.completed_bytes.load(Ordering::Relaxed));
-        // A single group may exceed the request limit, but only if nothing else is outstanding.
-        if (requests + count as usize > config.requests_per_connection_max && requests > 0)
-            || bytes > config.bytes_per_connection_max
-        {
-            self.shared.counters.overloaded.add(u64::from(count));
-            return Err(RequestFailure::unsent(FailureReason::Overloaded));
-        }
-        let before = queue.out.len();
-        if let Some(trace) = trace {
-            write_trace(trace, reply_count, &mut queue.out);
-        }
-        for body in bodies {
-            debug_assert!(body.argc() > 0);
-            if asking {
-                Body::new(&known::ASKING).write_frame(&mut queue.out);
-            }
-            body.write_frame(&mut queue.out);
-        }
-        let bytes = queue.out.len() - before;
-        queue.submitted = queue.submitted.wrapping_add(count as usize);
-        queue.submitted_bytes = queue.submitted_bytes.wrapping_add(bytes);
-        queue.requests.push_back(PendingRequest {
+        let request = PendingRequest {
             completion,
             replies_left: reply_count + u32::from(trace.is_some()),
             asking,
             traced: trace.is_some(),
             command_count: count,
-            bytes,
+            bytes: 0,
             stream_offset: 0,
             queued_at,
             deadline,
-            may_probe,
-        });
+        };
+        if !queue.has_waiting() && queue.has_room(count as usize, self.completed(), config) {
+            queue.admit(request, trace, bodies);
+        } else {
+            queue.wait(request, trace, bodies.cloned().collect());
+        }
         let waker = queue.waker.take();
         let needs_task = queue.state == State::Idle;
         if needs_task {
@@ -383,6 +340,11 @@ impl Mux {
         self.completed_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
+    pub(super) fn completed(&self) -> Load {
+        let commands = self.completed.load(Ordering::Relaxed);
+        Load { commands, bytes: self.completed_bytes.load(Ordering::Relaxed) }
+    }
+
     pub(super) fn record_successes(&self, count: u64) {
         self.successes.fetch_add(count, Ordering::Relaxed);
     }
@@ -392,54 +354,43 @@ impl Mux {
         self.successes.load(Ordering::Relaxed)
     }
 
-    /// Fails each queued request for which `reason` returns `Some`, and removes its bytes from the
-    /// output buffer. These requests have not been sent.
-    pub(super) fn fail_queued(
-        &self,
-        mut reason: impl FnMut(&PendingRequest) -> Option<FailureReason>,
-    ) {
-        let mut dropped = FailedRequests::new();
-        {
-            let mut guard = self.queue.lock();
-            let queue = &mut *guard;
-            // Usually no request matches, so search before modifying the queue.
-            let (mut kept, mut offset) = (0, 0);
-            let mut found = None;
-            for request in &queue.requests {
-                found = reason(request);
-                if found.is_some() {
-                    break;
-                }
-                kept += 1;
-                offset += request.bytes;
-            }
-            if found.is_none() {
-                return;
-            }
-            let (rest_requests, old) =
-                (queue.requests.split_off(kept), queue.out.split_off(offset));
-            let mut old = &old[..];
-            for request in rest_requests {
-                let (bytes, rest) = old.split_at(request.bytes);
-                old = rest;
-                match found.take().or_else(|| reason(&request)) {
-                    Some(reason) => {
-                        self.release(request.command_count(), request.bytes);
-                        dropped.push_back((request, RequestFailure::unsent(reason)));
-                    }
-                    None => {
-                        queue.out.extend_from_slice(bytes);
-                        queue.requests.push_back(request);
-                    }
-                }
+    /// Fails each queued request for which `reason` returns `Some`. These requests have not been
+    /// sent.
+    pub(super) fn fail_queued(&self, reason: impl Fn(&PendingRequest) -> Option<FailureReason>) {
+        let failed = self.queue.lock().remove_where(reason);
+        for (request, failure) in &failed {
+            if matches!(failure.reason, FailureReason::Overloaded) {
+                self.shared.counters.overloaded.add(request.command_count.into());
             }
         }
-        failures::notify(dropped, &self.shared.runtime);
+        failures::notify(failed, &self.shared.runtime);
     }
 
     pub(super) fn reroute_waiting(&self) {
-        if !self.connected.load(Ordering::Acquire) {
+        if !self.is_connected() || self.is_silent() {
             self.fail_queued(|_| Some(FailureReason::Rerouted));
+        }
+    }
+
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.is_down() || self.is_silent()
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.silent.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_silent(&self, is_silent: bool) {
+        if !self.silent.swap(is_silent, Ordering::AcqRel) && is_silent {
+            self.forget_cached();
+            self.node_info.health.wake();
+        }
+    }
+
+    /// Removes the values that were read on this connection, whose invalidations may not arrive.
+    pub(super) fn forget_cached(&self) {
+        if let Some(cache) = &self.shared.cache {
+            cache.connection_lost(self.id);
         }
     }
 
@@ -454,12 +405,14 @@ impl Mux {
         circuit.cause = Some(cause.clone());
         self.down.store(true, Ordering::Release);
         self.node_info.report_reachability(&self.addr, Some(cause), &self.shared.events);
+        self.node_info.health.wake();
     }
 
     /// Records a new connection and resets the circuit breaker.
     pub(super) fn mark_connected(&self) {
         *self.circuit.lock() = Circuit::default();
         self.down.store(false, Ordering::Release);
+        self.set_silent(false);
         self.connected.store(true, Ordering::Release);
         self.node_info.report_reachability(&self.addr, None, &self.shared.events);
     }
@@ -487,15 +440,17 @@ impl Mux {
         if open { CircuitState::Open } else { CircuitState::Closed }
     }
 
-    /// Rejects a request while the circuit is open, except for one per [`PROBE_INTERVAL`].
+    /// Rejects a request while the circuit is open, except for one trial at a time.
     fn check_circuit(&self) -> Result<(), RequestFailure> {
         let mut circuit = self.circuit.lock();
         let now = Instant::now();
         if !self.is_circuit_open(&circuit, now) {
             return Ok(());
         }
-        if circuit.probed_at.is_none_or(|probed_at| now - probed_at >= PROBE_INTERVAL) {
-            circuit.probed_at = Some(now);
+        if circuit.tried_at.is_none_or(|tried_at| {
+            now - tried_at >= self.shared.config.unavailable_wait + TRIAL_PAUSE
+        }) {
+            circuit.tried_at = Some(now);
             return Ok(());
         }
         self.shared.counters.circuit_rejected.add(1);
@@ -505,28 +460,27 @@ impl Mux {
 
     /// Returns the number of commands that are queued or in flight, and their size in bytes.
     pub(crate) fn outstanding(&self) -> (usize, usize) {
-        let queue = self.queue.lock();
-        (
-            queue.submitted.wrapping_sub(self.completed.load(Ordering::Relaxed)),
-            queue.submitted_bytes.wrapping_sub(self.completed_bytes.load(Ordering::Relaxed)),
-        )
+        let Load { commands, bytes } = self.queue.lock().outstanding(self.completed());
+        (commands, bytes)
     }
 
-    pub(super) fn close(&self) {
-        let waker = {
-            let mut queue = self.queue.lock();
-            queue.state = State::Closed;
-            queue.waker.take()
-        };
+    /// Makes the connection task look at its state again.
+    pub(super) fn wake(&self) {
+        let waker = self.queue.lock().waker.take();
         if let Some(waker) = waker {
             waker.wake();
         }
+    }
+
+    pub(super) fn close(&self) {
+        self.queue.lock().state = State::Closed;
+        self.wake();
         self.fail_queued(|_| Some(self.closed_reason()));
     }
 
     /// Returns why a closed connection does not send a request.
-    fn closed_reason(&self) -> FailureReason {
-        match self.node_info.retired.is_set() {
+    pub(super) fn closed_reason(&self) -> FailureReason {
+        match self.node_info.is_retired() {
             true => FailureReason::Rerouted,
             false => FailureReason::Closed,
         }

@@ -1,9 +1,10 @@
 //! The nodes of a client by address, from the topology and from redirections.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 
 use super::{NodeHandle, NodeShared};
 use crate::addr::NodeAddr;
@@ -15,16 +16,25 @@ const EXTRA_NODES_MAX: usize = 64;
 pub(crate) struct Registry {
     shared: Arc<NodeShared>,
     nodes: Mutex<HashMap<NodeAddr, Arc<NodeHandle>>>,
+    /// Passes each new node to the failure detector.
+    created: mpsc::UnboundedSender<Weak<NodeHandle>>,
 }
 
 impl Registry {
-    pub(crate) fn new(shared: Arc<NodeShared>) -> Self {
-        Self { shared, nodes: Mutex::new(HashMap::new()) }
+    pub(crate) fn new(
+        shared: Arc<NodeShared>,
+    ) -> (Self, mpsc::UnboundedReceiver<Weak<NodeHandle>>) {
+        let (created, receiver) = mpsc::unbounded_channel();
+        (Self { shared, nodes: Mutex::new(HashMap::new()), created }, receiver)
     }
 
     /// Returns the handle for `addr`, creating it if necessary. Does not connect.
     pub(crate) fn get(&self, addr: &NodeAddr) -> Arc<NodeHandle> {
-        let make = || Arc::new(NodeHandle::new(addr.clone(), &self.shared));
+        let make = || {
+            let node = Arc::new(NodeHandle::new(addr.clone(), &self.shared));
+            let _ = self.created.send(Arc::downgrade(&node));
+            node
+        };
         self.nodes.lock().entry(addr.clone()).or_insert_with(make).clone()
     }
 
@@ -53,9 +63,15 @@ impl Registry {
         self.nodes.lock().remove(addr);
     }
 
+    /// Removes `node` if only the caller has another handle to it.
+    pub(crate) fn remove_if_unused(&self, node: &Arc<NodeHandle>) {
+        self.nodes.lock().retain(|_, it| !Arc::ptr_eq(it, node) || Arc::strong_count(it) > 2);
+    }
+
     /// Removes all nodes except those in `keep`. Requests in progress hold on to their node until
-    /// they finish.
+    /// they finish. A node with a blocked command or a subscription stays, so that it still has
+    /// the same handle if a later topology includes it.
     pub(crate) fn retain(&self, keep: &HashSet<NodeAddr>) {
-        self.nodes.lock().retain(|addr, _| keep.contains(addr));
+        self.nodes.lock().retain(|addr, node| keep.contains(addr) || node.info.health.is_held());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use super::{HelloReply, ReplyReader};
 use crate::builder::Config;
@@ -14,13 +14,14 @@ use crate::value::Value;
 const CLOSED: &str = "the server closed the connection";
 
 /// Performs the handshake on a new connection in one round trip. Errors from optional commands are
-/// ignored, such as `CLIENT SETINFO`, which servers before 7.2 do not support.
+/// ignored, such as `CLIENT SETINFO`, which servers before 7.2 do not support. Returns the reply to
+/// `HELLO`, and the run ID if it was requested and the server reported it.
 pub(crate) async fn handshake(
     stream: &mut Stream,
     reader: &mut ReplyReader,
     config: &Config,
     options: ConnectOptions,
-) -> Result<HelloReply, NodeError> {
+) -> Result<(HelloReply, Option<Box<str>>), NodeError> {
     let mut hello = Body::new(&known::HELLO);
     hello.push(b"3");
     if let Some(credentials) = &*config.current_credentials.borrow() {
@@ -60,11 +61,17 @@ pub(crate) async fn handshake(
         info.write_frame(&mut out);
         replies += 1;
     }
+    if options.identifies {
+        let mut info = Body::new(&known::INFO);
+        info.push(b"server");
+        info.write_frame(&mut out);
+        replies += 1;
+    }
     stream.write_all(&out).await.map_err(error_text)?;
     stream.flush().await.map_err(error_text)?;
     // Servers before 6.0 quote the arguments of unknown commands, including the password in
     // `HELLO`. The returned error omits them.
-    let mut hello_reply = HelloReply::parse(&Value::Null);
+    let (mut hello_reply, mut run_id) = (HelloReply::parse(&Value::Null), None);
     for index in 0..replies {
         let reply = next_reply(stream, reader).await;
         let is_plain = matches!(stream, Stream::Tcp(_));
@@ -78,15 +85,19 @@ pub(crate) async fn handshake(
                 return Err(NodeError::from_reply(&error));
             }
             hello if index == 0 => hello_reply = HelloReply::parse(&hello),
+            info if index + 1 == replies => {
+                let mut lines = info.as_str().unwrap_or_default().lines();
+                run_id = lines.find_map(|line| line.strip_prefix("run_id:")).map(Box::from);
+            }
             _ => {}
         }
     }
-    Ok(hello_reply)
+    Ok((hello_reply, run_id))
 }
 
 /// Reads the next reply that is not a push message.
 pub(crate) async fn next_reply(
-    stream: &mut Stream,
+    stream: &mut (impl AsyncRead + Unpin),
     reader: &mut ReplyReader,
 ) -> Result<Value, Arc<str>> {
     loop {
@@ -99,7 +110,7 @@ pub(crate) async fn next_reply(
 
 /// Reads the next reply or push message.
 pub(crate) async fn next_value(
-    stream: &mut Stream,
+    stream: &mut (impl AsyncRead + Unpin),
     reader: &mut ReplyReader,
 ) -> Result<Value, Arc<str>> {
     loop {

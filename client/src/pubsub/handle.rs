@@ -163,7 +163,7 @@ impl SubscriptionHandle {
         }
         let core = self.core.upgrade().ok_or(Error::Closed)?;
         let deadline = Instant::now() + core.config.timeout;
-        let _admission = core.lifecycle.admit(deadline)?;
+        let _admission = core.admit(deadline).await?;
         let command = match action {
             Action::Add => kind.subscribe_command(),
             Action::Remove => kind.unsubscribe_command(),

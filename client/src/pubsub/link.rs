@@ -10,15 +10,16 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use futures_util::future::BoxFuture;
 use tokio::io::AsyncWrite;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::Message;
 use super::channel::{CHANNELS_MAX, Channel, ChannelKind};
-use crate::addr::NodeAddr;
 use crate::builder::Config;
 use crate::error::ServerError;
-use crate::net::{ConnectOptions, Connection, NodeError, dial};
+use crate::net::{ConnectOptions, Connection};
+use crate::node::{Lease, NodeHandle, Usage};
 use crate::protocol::{error_text, next_value};
 use crate::request::Body;
 use crate::table::{CommandInfo, known};
@@ -28,7 +29,7 @@ use crate::value::Value;
 const UNANSWERED_MAX: usize = 4 * CHANNELS_MAX;
 
 pub(super) struct Link {
-    pub(super) addr: NodeAddr,
+    pub(super) node: Arc<NodeHandle>,
     /// The channels that are subscribed, or that await their confirmation.
     pub(super) channels: HashSet<Channel>,
     state: State,
@@ -38,14 +39,16 @@ pub(super) struct Link {
     idle_timeout: Duration,
     /// When the last value arrived, or when the link last began to wait for a reply.
     active_at: Instant,
-    /// Limits the connection attempt, and then the idle time. It may fire early.
+    /// Limits the idle time. It may fire early.
     timer: Pin<Box<Sleep>>,
 }
 
 enum State {
-    Connecting(Pin<Box<dyn Future<Output = Result<Connection, NodeError>> + Send>>),
-    Open(Box<Connection>),
+    Connecting(BoxFuture<'static, Result<Leased, Arc<str>>>),
+    Open { connection: Box<Connection>, revoked: BoxFuture<'static, ()> },
 }
+
+type Leased = (Connection, Arc<Lease>);
 
 enum Command {
     Subscribe(Channel, RequestId),
@@ -67,20 +70,20 @@ pub(super) enum LinkEvent {
 
 impl Link {
     /// Creates a link that connects when it is polled.
-    pub(super) fn new(addr: NodeAddr, config: &Arc<Config>) -> Self {
+    pub(super) fn new(node: Arc<NodeHandle>, config: &Arc<Config>) -> Self {
         let connecting = {
-            let (addr, config) = (addr.clone(), config.clone());
-            async move { dial(&addr, &config, ConnectOptions::default()).await }
+            let (node, config, options) = (node.clone(), config.clone(), ConnectOptions::default());
+            async move { node.info.connect(node.addr(), &config, options, Usage::Subscription).await }
         };
         Self {
-            addr,
+            node,
             channels: HashSet::new(),
             state: State::Connecting(Box::pin(connecting)),
             out: BytesMut::new(),
             unanswered: VecDeque::new(),
             idle_timeout: config.unresponsive_after,
             active_at: Instant::now(),
-            timer: Box::pin(sleep(config.connect_timeout)),
+            timer: Box::pin(sleep(config.unresponsive_after)),
         }
     }
 
@@ -97,9 +100,17 @@ impl Link {
     }
 
     /// Drives the connection until the next event. After an error, the link must be dropped.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<LinkEvent, Arc<str>>> {
+    /// Unless `may_read` is set, it only checks its limit.
+    pub(super) fn poll(
+        &mut self,
+        may_read: bool,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<LinkEvent, Arc<str>>> {
         if self.unanswered.len() > UNANSWERED_MAX {
             return Poll::Ready(Err("too many commands await a reply".into()));
+        }
+        if !may_read {
+            return Poll::Pending;
         }
         loop {
             match self.poll_value(cx)? {
@@ -110,6 +121,10 @@ impl Link {
                     }
                 }
                 Poll::Pending => {
+                    let State::Open { revoked, .. } = &mut self.state else { return Poll::Pending };
+                    if revoked.as_mut().poll(cx).is_ready() {
+                        return Poll::Ready(Err("the node was replaced".into()));
+                    }
                     ready!(self.timer.as_mut().poll(cx));
                     self.handle_timer()?;
                 }
@@ -131,9 +146,11 @@ impl Link {
     /// Connects, writes what the socket accepts, and reads one value.
     fn poll_value(&mut self, cx: &mut Context<'_>) -> Poll<Result<Value, Arc<str>>> {
         let Connection { stream, reader, .. } = match &mut self.state {
-            State::Open(connection) => &mut **connection,
+            State::Open { connection, .. } => &mut **connection,
             State::Connecting(connecting) => {
-                self.state = State::Open(Box::new(ready!(connecting.as_mut().poll(cx))?));
+                let (connection, lease) = ready!(connecting.as_mut().poll(cx))?;
+                let revoked = Box::pin(async move { lease.revoked().await });
+                self.state = State::Open { connection: Box::new(connection), revoked };
                 self.active_at = Instant::now();
                 self.timer.set(sleep(self.idle_timeout));
                 return self.poll_value(cx);
@@ -153,9 +170,6 @@ impl Link {
     }
 
     fn handle_timer(&mut self) -> Result<(), Arc<str>> {
-        if matches!(self.state, State::Connecting(_)) {
-            return Err("connection timed out".into());
-        }
         if self.active_at.elapsed() >= self.idle_timeout {
             if !self.unanswered.is_empty() {
                 return Err("the server is not responding".into());
@@ -202,7 +216,7 @@ impl Link {
     fn handle_reply(&mut self, value: Value) -> Result<Option<LinkEvent>, Arc<str>> {
         let Some(command) = self.unanswered.front() else { return Ok(None) };
         let redirected_slot = match &value {
-            Value::Error(error) => error.redirection(&self.addr).map(|(slot, _)| slot),
+            Value::Error(error) => error.redirection(self.node.addr()).map(|(slot, _)| slot),
             _ => None,
         };
         if redirected_slot.is_some() && redirected_slot != command.parts().1.and_then(Channel::slot)

@@ -1,52 +1,80 @@
-//! The bounded buffer between a subscription's task and its reader.
+//! The buffer between a subscription's task and its reader.
 //!
-//! The task never waits for the reader. A message that does not fit is replaced by a gap event.
+//! It accepts every message. The task bounds it by not reading from the servers while it is full.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
 
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::{Event, Message};
 use crate::addr::NodeAddr;
 
-/// Maximum number of buffered events.
-const BUFFERED_MAX: usize = 1024;
-
+/// The task's end of the buffer.
 pub(super) struct Outbox {
-    events: mpsc::Sender<Event>,
-    /// These two must be delivered, in this order, before the next message.
-    gap: Option<Arc<str>>,
-    moved: Option<NodeAddr>,
+    events: mpsc::UnboundedSender<Event>,
+    level: Arc<Level>,
     /// The last gap or move, unless a message has followed it. When many channels are affected at
     /// once, this suppresses the repetitions.
     last_notice: Option<Event>,
+    ends_with_gap: bool,
+}
+
+/// The reader's end of the buffer.
+#[derive(Debug)]
+pub(super) struct Inbox {
+    events: mpsc::UnboundedReceiver<Event>,
+    level: Arc<Level>,
+}
+
+#[derive(Debug)]
+struct Level {
+    bytes: AtomicUsize,
+    bytes_max: usize,
+    /// Notified when an event leaves the full buffer.
+    drained: Notify,
 }
 
 impl Outbox {
-    pub(super) fn new() -> (Self, mpsc::Receiver<Event>) {
-        let (events, receiver) = mpsc::channel(BUFFERED_MAX);
-        (Self { events, gap: None, moved: None, last_notice: None }, receiver)
+    pub(super) fn new(bytes_max: usize) -> (Self, Inbox) {
+        let (sender, events) = mpsc::unbounded_channel();
+        let level = Arc::new(Level { bytes: 0.into(), bytes_max, drained: Notify::new() });
+        let inbox = Inbox { events, level: level.clone() };
+        (Self { events: sender, level, last_notice: None, ends_with_gap: false }, inbox)
+    }
+
+    /// Returns `true` if the task may read another message. The limit is doubled while a call
+    /// `awaits_confirmation`, because the confirmation follows the unread messages, and the caller
+    /// may be the reader.
+    pub(super) fn has_room(&self, awaits_confirmation: bool) -> bool {
+        let bytes_max = self.level.bytes_max.saturating_mul(1 + usize::from(awaits_confirmation));
+        self.level.bytes.load(Ordering::Acquire) <= bytes_max
+    }
+
+    /// Waits until the reader has taken an event from the full buffer.
+    pub(super) async fn drained(&self) {
+        self.level.drained.notified().await;
+    }
+
+    /// Waits until the reader is dropped.
+    pub(super) async fn closed(&self) {
+        self.events.closed().await;
     }
 
     pub(super) fn message(&mut self, message: Message) {
         self.last_notice = None;
-        if !self.flush() || self.events.try_send(Event::Message(message)).is_err() {
-            self.gap = Some("the reader is too slow".into());
-        }
+        self.send(Event::Message(message));
     }
 
     pub(super) fn gap(&mut self, reason: &Arc<str>) {
-        if self.is_new(Event::Gap { reason: reason.clone() }) {
-            self.gap = Some(reason.clone());
-            self.flush();
+        if self.has_room(false) || !self.ends_with_gap {
+            self.notice(Event::Gap { reason: reason.clone() });
         }
     }
 
     pub(super) fn moved(&mut self, to: &NodeAddr) {
-        if self.is_new(Event::Moved { to: to.clone() }) {
-            self.moved = Some(to.clone());
-            self.flush();
-        }
+        self.notice(Event::Moved { to: to.clone() });
     }
 
     /// Makes the next gap appear even if it repeats the last one, because it is a new failure.
@@ -54,49 +82,36 @@ impl Outbox {
         self.last_notice = None;
     }
 
-    /// Delivers the pending events as the reader makes room. Returns when the reader is dropped.
-    pub(super) async fn closed(&mut self) {
-        while !self.flush() && self.events.reserve().await.is_ok() {}
-        self.events.closed().await;
+    fn notice(&mut self, notice: Event) {
+        if self.last_notice.replace(notice.clone()).as_ref() != Some(&notice) {
+            self.send(notice);
+        }
     }
 
-    fn is_new(&mut self, notice: Event) -> bool {
-        self.last_notice.replace(notice.clone()) != Some(notice)
-    }
-
-    /// Delivers the pending events. Returns `true` if none remain.
-    fn flush(&mut self) -> bool {
-        if let Some(reason) = &self.gap
-            && self.events.try_send(Event::Gap { reason: reason.clone() }).is_ok()
-        {
-            self.gap = None;
-        }
-        if self.gap.is_none()
-            && let Some(to) = &self.moved
-            && self.events.try_send(Event::Moved { to: to.clone() }).is_ok()
-        {
-            self.moved = None;
-        }
-        self.gap.is_none() && self.moved.is_none()
+    fn send(&mut self, event: Event) {
+        self.ends_with_gap = matches!(event, Event::Gap { .. });
+        self.level.bytes.fetch_add(size_bytes(&event), Ordering::AcqRel);
+        let _ = self.events.send(event);
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn slow_reader_receives_a_gap_without_a_further_message() {
-        let (mut outbox, mut events) = Outbox::new();
-        let message = Message { channel: "c".into(), pattern: None, payload: "p".into() };
-        (0..=BUFFERED_MAX).for_each(|_| outbox.message(message.clone()));
-        let read = async move {
-            for _ in 0..BUFFERED_MAX {
-                assert_eq!(events.recv().await, Some(Event::Message(message.clone())));
-            }
-            let last = tokio::time::timeout(std::time::Duration::from_secs(60), events.recv());
-            assert!(matches!(last.await, Ok(Some(Event::Gap { .. }))));
-        };
-        tokio::join!(outbox.closed(), read);
+impl Inbox {
+    pub(super) fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Option<Event>> {
+        let event = ready!(self.events.poll_recv(cx));
+        let bytes = event.as_ref().map_or(0, size_bytes);
+        if self.level.bytes.fetch_sub(bytes, Ordering::AcqRel) > self.level.bytes_max {
+            self.level.drained.notify_one();
+        }
+        Poll::Ready(event)
     }
+}
+
+fn size_bytes(event: &Event) -> usize {
+    let content = match event {
+        Event::Message(Message { channel, pattern, payload }) => {
+            channel.len() + pattern.as_ref().map_or(0, |it| it.len()) + payload.len()
+        }
+        _ => 0,
+    };
+    size_of::<Event>() + content
 }

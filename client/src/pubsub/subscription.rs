@@ -6,10 +6,9 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_core::Stream;
-use tokio::sync::mpsc;
 
 use super::SubscriptionHandle;
-use super::outbox::Outbox;
+use super::outbox::{Inbox, Outbox};
 use super::task::SubscriptionTask;
 use crate::addr::NodeAddr;
 use crate::client::Client;
@@ -73,8 +72,10 @@ pub struct Message {
 /// A stream of [`Event`]s. It resubscribes automatically after a connection failure. Dropping it
 /// unsubscribes. Use its [`handle`](Subscription::handle) to add and remove channels.
 ///
-/// It buffers up to 1,024 messages for a slow reader. Further messages are dropped, and the reader
-/// receives an [`Event::Gap`] before the next message.
+/// The client drops no message. When the unread messages reach
+/// [`subscription_bytes_max`](crate::ClientBuilder::subscription_bytes_max), it stops reading from
+/// the server. If the server's own buffer then fills up, the server closes the connection and the
+/// reader receives an [`Event::Gap`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -89,7 +90,7 @@ pub struct Message {
 /// ```
 #[derive(Debug)]
 pub struct Subscription {
-    events: mpsc::Receiver<Event>,
+    events: Inbox,
     handle: SubscriptionHandle,
 }
 
@@ -109,7 +110,7 @@ impl Subscription {
     /// # Ok(()) });
     /// ```
     pub async fn next(&mut self) -> Option<Event> {
-        self.events.recv().await
+        std::future::poll_fn(|cx| self.events.poll_recv(cx)).await
     }
 
     /// Returns the handle that adds and removes channels. Clone it to use it in another task.
@@ -148,7 +149,7 @@ impl Client {
     /// ```
     pub fn subscription(&self) -> Subscription {
         let core = self.core_arc();
-        let (outbox, events) = Outbox::new();
+        let (outbox, events) = Outbox::new(core.config.subscription_bytes_max);
         let (handle, changes) = SubscriptionHandle::new(&core);
         core.lifecycle.spawn(SubscriptionTask::new(core.clone(), outbox).run(changes));
         Subscription { events, handle }

@@ -33,7 +33,7 @@ use crate::topology::hints::Hint;
 use crate::view::Core;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of calls that wait for confirmations. Further calls stay in their queue.
 const CALLS_MAX: usize = 1024;
 /// The error codes after which a subscribe command is sent again.
@@ -117,12 +117,16 @@ impl SubscriptionTask {
                     None => std::future::pending().await,
                 }
             };
+            let may_read = self.outbox.has_room(!self.calls.is_empty());
             tokio::select! {
                 () = self.outbox.closed() => return,
+                () = self.outbox.drained(), if !may_read => {}
                 Some(change) = changes.recv(), if accepts_calls => self.apply(change),
                 Some(event) = topology.next() => self.follow_topology(&event),
                 () = retry => self.retry(),
-                progress = poll_fn(|cx| poll_progress(&mut self.links, &mut self.calls, cx)) => {
+                progress = poll_fn(|cx| {
+                    poll_progress(&mut self.links, &mut self.calls, may_read, cx)
+                }) => {
                     match progress {
                         Progress::Link(node, Ok(event)) => self.handle_event(&node, event),
                         Progress::Link(node, Err(reason)) => self.handle_failure(&node, &reason),
@@ -240,14 +244,22 @@ impl SubscriptionTask {
     }
 
     fn request(&mut self, channel: &Channel, node: NodeAddr) {
+        let handle = match self.core.redirect_target(&node) {
+            Ok(handle) => handle,
+            Err(error) => return self.fail(channel, &error_text(error)),
+        };
         let Some(entry) = self.entries.get_mut(channel) else { return };
         self.last_request += 1;
         entry.state = State::Requested(node.clone(), self.last_request);
-        let index = self.links.iter().position(|link| link.addr == node).unwrap_or_else(|| {
-            self.links.push_back(Link::new(node, &self.core.config));
+        let index = self.link_to(&node).unwrap_or_else(|| {
+            self.links.push_back(Link::new(handle, &self.core.config));
             self.links.len() - 1
         });
         self.links[index].subscribe(channel, self.last_request);
+    }
+
+    fn link_to(&self, node: &NodeAddr) -> Option<usize> {
+        self.links.iter().position(|link| link.node.addr() == node)
     }
 
     /// Takes a channel out of its link and makes it `Waiting`. Returns its previous state.
@@ -337,8 +349,8 @@ impl SubscriptionTask {
         if self.core.config.uses_sentinel() {
             self.core.hints.raise(Hint::Sentinel);
         }
-        let index = self.links.iter().position(|link| link.addr == *node);
-        let Some(link) = index.and_then(|index| self.links.remove(index)) else { return };
+        let Some(link) = self.link_to(node).and_then(|it| self.links.remove(it)) else { return };
+        link.node.info.health.report_failure();
         link.channels.iter().for_each(|channel| self.fail(channel, reason));
     }
 
@@ -401,11 +413,14 @@ impl SubscriptionTask {
         if let Some((slot, target)) = error.redirection(node).filter(|_| error.code() == "MOVED") {
             self.core.hints.record_moved(slot, target.clone());
             entry.redirects += 1;
-            let may_follow = entry.redirects <= self.core.config.redirects_max;
-            return match may_follow && self.core.redirect_target(&target).is_ok() {
+            return match entry.redirects <= self.core.config.redirects_max {
                 true => self.request(channel, target),
                 false => self.fail(channel, &"too many redirections".into()),
             };
+        }
+        if let Some(index) = self.link_to(node).filter(|_| error.is_slot_not_served()) {
+            self.core.hints.raise(Hint::Uncovered);
+            self.links[index].node.info.health.report_failure();
         }
         // A committed channel reports a gap and keeps trying, even if it is refused.
         self.fail(channel, &error_text(&error));
@@ -431,6 +446,7 @@ impl State {
 fn poll_progress(
     links: &mut VecDeque<Link>,
     calls: &mut [Call],
+    may_read: bool,
     cx: &mut Context<'_>,
 ) -> Poll<Progress> {
     let is_cancelled = |call: &mut Call| call.change.reply.poll_closed(cx).is_ready();
@@ -438,8 +454,8 @@ fn poll_progress(
         return Poll::Ready(Progress::Cancelled(index));
     }
     for index in 0..links.len() {
-        if let Poll::Ready(result) = links[index].poll(cx) {
-            let node = links[index].addr.clone();
+        if let Poll::Ready(result) = links[index].poll(may_read, cx) {
+            let node = links[index].node.addr().clone();
             // Start with the next link next time, so that a busy node cannot starve the others.
             links.rotate_left(index + 1);
             return Poll::Ready(Progress::Link(node, result));

@@ -1,7 +1,8 @@
 //! Transactions: `MULTI`, the commands and `EXEC`, sent contiguously on a shared connection.
 //!
 //! No other request is written between them, so other callers never see the connection in the
-//! `MULTI` state. A redirection or retry applies to the whole transaction.
+//! `MULTI` state. A redirection or retry applies to the whole transaction. A transaction that ends
+//! with `WAIT` uses a dedicated connection instead.
 
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use tokio::time::Instant;
 
 use super::batch::{Replies, Ticket};
 use super::retry::{Action, RetryState, classify};
+use super::wait::{Waits, split_outcome};
 use super::{Body, Command, KeySlot, Request};
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::node::SendOptions;
+use crate::node::{Purpose, SendOptions};
 use crate::observe::{OperationHandle, batch_name};
 use crate::router::RouteQuery;
 use crate::table::{Flags, known};
@@ -29,6 +31,8 @@ use crate::view::{Core, Endpoint, Routed};
 /// If a command fails during execution, its error is among the replies and the other commands still
 /// run. If the server rejects a command while queueing it, the whole transaction fails and nothing
 /// is executed.
+///
+/// A [`wait`](crate::commands::wait) at the end is sent after `EXEC`, and confirms the transaction.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -63,8 +67,8 @@ impl<'c> Atomic<'c> {
     /// assert_eq!(replies.take(n)?, 1);
     /// # Ok(()) });
     /// ```
-    pub fn push<T, K, E>(&mut self, command: Command<T, K, E>) -> Ticket<T> {
-        self.requests.push(command.detach());
+    pub fn push<T, K, E>(&mut self, command: impl Into<Command<T, K, E>>) -> Ticket<T> {
+        self.requests.push(command.into().detach());
         Ticket::new(self.requests.len() - 1)
     }
 
@@ -126,9 +130,7 @@ impl<'c> Atomic<'c> {
     /// server rejects a command while queueing it, returns that command's error. Timeouts and
     /// connection errors apply to the whole transaction.
     pub async fn run(self) -> Result<Replies> {
-        let core = self.client.core();
-        let deadline = Instant::now() + self.timeout.unwrap_or(core.config.timeout);
-        execute_transaction(core, self.requests, deadline).await.map(Replies::new)
+        execute_transaction(self.client.core(), self.requests, self.timeout).await.map(Replies::new)
     }
 }
 
@@ -136,16 +138,18 @@ impl<'c> Atomic<'c> {
 pub(crate) async fn execute_transaction(
     core: &Core,
     mut requests: Vec<Request>,
-    deadline: Instant,
+    timeout: Option<Duration>,
 ) -> Result<Vec<Result<Value>>> {
-    let _admission = core.lifecycle.admit(deadline)?;
+    let waits = Waits::split_off(&mut requests)?;
+    let deadline = waits.deadline(core, timeout);
+    let _admission = core.admit(deadline).await?;
     if requests.is_empty() {
         return Ok(Vec::new());
     }
     let size = requests.len();
     let operation = OperationHandle::start(core, || batch_name("MULTI", &mut requests), size);
     let result = match common_slot(core, &mut requests) {
-        Ok(slot) => execute(core, &requests, slot, deadline, &operation).await,
+        Ok(slot) => execute(core, &requests, waits, slot, deadline, &operation).await,
         Err(error) => Err(error),
     };
     operation.end(result.as_ref().err());
@@ -229,6 +233,7 @@ pub(crate) fn read(mut values: Vec<Value>, count: usize) -> ExecResult {
 async fn execute(
     core: &Core,
     requests: &[Request],
+    mut waits: Waits,
     slot: KeySlot,
     deadline: Instant,
     operation: &OperationHandle,
@@ -250,19 +255,23 @@ async fn execute(
     };
     loop {
         // The server keeps the `ASKING` flag until `EXEC`.
-        let bodies: Vec<&Body> = std::iter::once(&asking)
+        let mut bodies: Vec<&Body> = std::iter::once(&asking)
             .filter(|_| is_asking)
             .chain([&multi])
             .chain(requests.iter().map(|request| &request.body))
             .chain([&exec])
             .collect();
-        let options = SendOptions {
-            may_probe: false,
-            ..SendOptions::new(deadline).with_operation(operation)
-        };
+        let count = bodies.len();
         operation.record_node(endpoint.node.addr());
-        let (mut values, failure) =
-            endpoint.mux(mux_slot).submit_many(bodies.into_iter(), options).replies().await;
+        let outcome = if waits.is_empty() {
+            let options = SendOptions::new(deadline).with_operation(operation);
+            endpoint.mux(mux_slot).submit_many(bodies.into_iter(), options).replies().await
+        } else {
+            bodies.extend(waits.bodies());
+            Box::pin(endpoint.node.pool.call(Purpose::Wait, &bodies, deadline)).await
+        };
+        requests.iter().for_each(|request| core.forget_written(request));
+        let ((mut values, failure), wait_outcome) = split_outcome(outcome, count);
         let (outcome, failed_command) = match failure {
             // Ignore partial replies: only the reply to `EXEC` determines the outcome.
             Some(failure) => (Err(failure), 0),
@@ -271,7 +280,11 @@ async fn execute(
                     values.remove(0);
                 }
                 match read(values, requests.len()) {
-                    ExecResult::Executed(results) => return Ok(results),
+                    ExecResult::Executed(mut results) => {
+                        waits.record(&endpoint.node, wait_outcome);
+                        results.extend(waits.into_results());
+                        return Ok(results);
+                    }
                     ExecResult::Aborted => return Err(Error::Aborted),
                     ExecResult::Rejected(error, failed_command) => (Ok(error), failed_command),
                 }
@@ -304,7 +317,6 @@ async fn execute(
                 }
                 endpoint = route()?;
             }
-            Action::Probe => endpoint = route()?,
         }
     }
 }

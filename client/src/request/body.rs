@@ -1,5 +1,7 @@
 //! The arguments of a command, encoded as they are appended.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, BytesMut};
 use smallvec::SmallVec;
 
@@ -33,6 +35,8 @@ impl KeySlot {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Body {
     bytes: SmallVec<[u8; 128]>,
+    /// Replaces `bytes` after [`Body::finish`] if they are large.
+    shared: Option<Arc<Vec<u8>>>,
     argc: u32,
     pub(crate) slot: KeySlot,
 }
@@ -41,11 +45,12 @@ impl Body {
     pub(crate) fn new(info: &CommandInfo) -> Self {
         let mut bytes = SmallVec::new();
         bytes.extend_from_slice(info.encoded);
-        Self { bytes, argc: u32::from(info.words), slot: KeySlot::None }
+        Self { bytes, shared: None, argc: u32::from(info.words), slot: KeySlot::None }
     }
 
     /// Appends an argument.
     pub(crate) fn push(&mut self, arg: &[u8]) {
+        debug_assert!(self.shared.is_none());
         self.bytes.reserve(HEADER_LEN_MAX + arg.len() + 2);
         with_header(b'$', arg.len(), |line| self.bytes.extend_from_slice(line));
         self.bytes.extend_from_slice(arg);
@@ -65,27 +70,37 @@ impl Body {
         self.bytes[to..].rotate_left(from - to);
     }
 
+    /// Makes clones of a large body share its memory. No argument may be added afterwards.
+    #[inline]
+    pub(crate) fn finish(&mut self) {
+        if self.bytes.len() >= SHARE_BYTES_MIN {
+            self.shared = Some(Arc::new(std::mem::take(&mut self.bytes).into_vec()));
+        }
+    }
+
     pub(crate) fn argc(&self) -> usize {
         self.argc as usize
     }
 
     /// Returns the encoded arguments without the array header.
     pub(crate) fn bytes(&self) -> &[u8] {
-        &self.bytes
+        self.shared.as_deref().map_or(&self.bytes, Vec::as_slice)
     }
 
     pub(crate) fn args(&self) -> Args<'_> {
-        Args(&self.bytes)
+        Args(self.bytes())
     }
 
     /// Appends the complete RESP frame to `out`.
     pub(crate) fn write_frame(&self, out: &mut BytesMut) {
-        out.reserve(HEADER_LEN_MAX + self.bytes.len());
+        let bytes = self.bytes();
+        out.reserve(HEADER_LEN_MAX + bytes.len());
         with_header(b'*', self.argc(), |line| out.put_slice(line));
-        out.put_slice(&self.bytes);
+        out.put_slice(bytes);
     }
 }
 
+const SHARE_BYTES_MIN: usize = 2048;
 /// Maximum length of an array or bulk string header: type byte, digits and CRLF.
 const HEADER_LEN_MAX: usize = 1 + 20 + 2;
 

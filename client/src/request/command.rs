@@ -91,7 +91,7 @@ pub enum Route {
 #[must_use = "a command does nothing until it is awaited"]
 pub struct Command<T, K = Plain, E = Detached> {
     pub(crate) request: Request,
-    executor: E,
+    pub(super) executor: E,
     kind: PhantomData<fn() -> (T, K)>,
 }
 

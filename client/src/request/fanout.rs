@@ -5,22 +5,24 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::{
-    KeySlot, Request, Route, execute_all, route_slot, run_to_completion, send_with_retries,
-};
+use super::{KeySlot, Request, Route, route_slot, run_to_completion, send_with_retries};
 use crate::error::{Error, Result};
 use crate::node::{FailureReason, NodeHandle, RequestFailure, SendOptions};
 use crate::router::shared_connection_error;
 use crate::slot::Slot;
-use crate::table::{KeySpec, RequestPolicy, ResponsePolicy};
+use crate::table::{Flags, KeySpec, RequestPolicy, ResponsePolicy};
 use crate::value::Value;
 use crate::view::{Core, Endpoint, Routed};
 
 /// Sends `request` to all primaries or all nodes, according to its request policy.
 pub(super) async fn broadcast(core: &Core, request: Request, deadline: Instant) -> Result<Value> {
-    let include_replicas = request.info.is_some_and(|info| info.request == RequestPolicy::AllNodes);
-    let nodes = core.view.load().fan_out_nodes(include_replicas);
+    let nodes = broadcast_nodes(core, &request);
     merge_replies(&request, send_to_nodes(core, &request, nodes, deadline).await)
+}
+
+fn broadcast_nodes(core: &Core, request: &Request) -> Vec<Arc<NodeHandle>> {
+    let include_replicas = request.info.is_some_and(|info| info.request == RequestPolicy::AllNodes);
+    core.view.load().fan_out_nodes(include_replicas)
 }
 
 /// Resolves the caller's `route`. Fails if the command cannot use a shared connection.
@@ -97,16 +99,66 @@ pub(crate) async fn send_to_nodes(
     results
 }
 
-/// Splits `request` into one command per slot and merges the replies in key order.
-pub(super) async fn split_by_slot(
-    core: &Core,
+/// A command of a batch that is executed as one part per slot or per node.
+pub(super) struct Divided {
     request: Request,
-    deadline: Instant,
-) -> Result<Value> {
-    let Some(info) = request.info else { return Err(Error::CrossSlot) };
-    let KeySpec::Range { first, last: -1, step } = info.keys else { return Err(Error::CrossSlot) };
+    /// For each part, the positions of its keys among the keys of `request`.
+    positions: Vec<Vec<usize>>,
+}
+
+impl Divided {
+    /// Appends the parts of `request` to `parts`. If it needs no division or allows none, appends
+    /// the request itself and returns `None`.
+    pub(super) fn new(core: &Core, mut request: Request, parts: &mut Vec<Request>) -> Option<Self> {
+        let is_candidate = request.slot().is_none() && request.route.is_none();
+        let divided = match is_candidate.then(|| core.route(&request.query())) {
+            Some(Ok(Routed::Split)) => split_by_slot(&request),
+            Some(Ok(Routed::FanOut)) => copy_for_nodes(core, &request),
+            _ => None,
+        };
+        let Some(divided) = divided else {
+            parts.push(request);
+            return None;
+        };
+        let (new_parts, positions): (Vec<_>, _) = divided.into_iter().unzip();
+        parts.extend(new_parts);
+        Some(Self { request, positions })
+    }
+
+    /// Takes the results of the parts from `results` and merges them, in key order.
+    pub(super) fn merge(self, results: impl Iterator<Item = Result<Value>>) -> Result<Value> {
+        let results = results.take(self.positions.len()).collect();
+        let keys = self.positions.iter().map(Vec::len).sum();
+        if keys == 0 || self.request.info.is_some_and(|it| it.response != ResponsePolicy::Default) {
+            return merge_replies(&self.request, results);
+        }
+        let mut merged = vec![Value::Null; keys];
+        for (values, positions) in collect_values(results)?.into_iter().zip(self.positions) {
+            let Value::Array(values) = values else {
+                return Err(Error::Convert { expected: "an array", got: values.kind().to_owned() });
+            };
+            values.into_iter().zip(positions).for_each(|(value, index)| merged[index] = value);
+        }
+        Ok(Value::Array(merged))
+    }
+}
+
+/// Returns a copy of `request` for each of its nodes. A command that reads or writes data has none,
+/// because a redirection would reorder it with the other commands of its batch.
+fn copy_for_nodes(core: &Core, request: &Request) -> Option<Vec<(Request, Vec<usize>)>> {
+    request.info.filter(|info| !info.flags.has(Flags::READONLY.or(Flags::WRITE)))?;
+    let copy = |node: Arc<NodeHandle>| {
+        (Request { route: Some(Route::Node(node.addr().clone())), ..request.clone() }, Vec::new())
+    };
+    Some(broadcast_nodes(core, request).into_iter().map(copy).collect())
+}
+
+/// Returns one command per slot, each with the positions of its keys.
+fn split_by_slot(request: &Request) -> Option<Vec<(Request, Vec<usize>)>> {
+    let info = request.info?;
+    let KeySpec::Range { first, last: -1, step } = info.keys else { return None };
     if info.response == ResponsePolicy::AllSucceeded && !request.non_atomic {
-        return Err(Error::CrossSlot);
+        return None;
     }
     let args: Vec<&[u8]> = request.body.args().skip(usize::from(first)).collect();
     let mut parts: BTreeMap<Slot, (Request, Vec<usize>)> = BTreeMap::new();
@@ -123,20 +175,7 @@ pub(super) async fn split_by_slot(
         key_args[1..].iter().for_each(|arg| part.arg(*arg));
         positions.push(position);
     }
-    let (parts, positions): (Vec<_>, Vec<_>) = parts.into_values().unzip();
-    let results = execute_all(core, parts, deadline).await;
-    if info.response != ResponsePolicy::Default {
-        return merge_replies(&request, results);
-    }
-    let total = positions.iter().map(Vec::len).sum();
-    let mut merged = vec![Value::Null; total];
-    for (values, positions) in collect_values(results)?.into_iter().zip(positions) {
-        let Value::Array(values) = values else {
-            return Err(Error::Convert { expected: "an array", got: values.kind().to_owned() });
-        };
-        values.into_iter().zip(positions).for_each(|(value, index)| merged[index] = value);
-    }
-    Ok(Value::Array(merged))
+    Some(parts.into_values().collect())
 }
 
 /// Returns all values, or [`Error::Partial`] if any part failed. The error of a single-part command

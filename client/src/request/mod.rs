@@ -6,8 +6,10 @@ mod body;
 mod command;
 mod fanout;
 mod pending;
+mod pipeline;
 mod retry;
 mod time;
+pub(crate) mod wait;
 
 use std::time::Duration;
 
@@ -15,14 +17,12 @@ pub use atomic::Atomic;
 #[cfg(feature = "compat-redis-rs")]
 pub(crate) use atomic::execute_transaction;
 pub(crate) use atomic::{ExecResult, common_slot, read as read_exec, route as route_slot};
-pub(crate) use batch::execute_all;
-#[cfg(feature = "compat-redis-rs")]
-pub(crate) use batch::pipeline;
 pub use batch::{Batch, Replies, Ticket};
 pub(crate) use body::{Body, KeySlot};
 pub use command::{Command, Detached, Plain, RawKind, Route};
 pub(crate) use fanout::resolve_route;
 pub use pending::Pending;
+pub(crate) use pipeline::pipeline;
 pub(crate) use retry::{Action, RetryState, classify, run_to_completion, send_with_retries};
 
 use crate::observe::OperationHandle;
@@ -104,12 +104,17 @@ impl Request {
         self.parts([value]);
     }
 
-    /// Looks up a raw command in the command table and computes its slot. Does nothing for a typed
-    /// command.
+    /// Completes the request for sending. No argument may be added afterwards.
+    #[inline]
     pub(crate) fn resolve(&mut self) {
-        if self.info.is_some() {
-            return;
+        self.body.finish();
+        if self.info.is_none() {
+            self.look_up();
         }
+    }
+
+    /// Looks up a raw command in the command table and computes its slot.
+    fn look_up(&mut self) {
         let args: Vec<&[u8]> = self.body.args().collect();
         let Some((name, rest)) = args.split_first() else { return };
         self.info = lookup(name, rest.first().copied());
@@ -165,6 +170,11 @@ impl Request {
             );
         }
         keys
+    }
+
+    /// Returns `true` for a write, a script that is not read-only, and an unknown command.
+    pub(crate) fn may_write(&self) -> bool {
+        self.info.is_none_or(|info| info.flags.has(Flags::WRITE) || info.is_script())
     }
 
     /// Returns `true` if the request may be sent again even though it may already have been

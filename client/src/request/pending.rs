@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Request, fanout, run_to_completion};
+use super::{Request, fanout, pipeline, run_to_completion};
 use crate::error::{Error, Result};
 use crate::lifecycle::Admission;
 use crate::node::{FailureReason, Outcome, RequestFailure, SendOptions};
@@ -63,15 +63,16 @@ impl<'c, T> Pending<'c, T> {
         self.operation = self.request.operation.clone();
         let now = Instant::now();
         let deadline = now + self.request.timeout.unwrap_or(core.config.timeout);
+        if self.request.route.is_some() || !core.ready.is_set() {
+            let request = std::mem::take(&mut self.request);
+            return State::Slow(Box::pin(async move {
+                let _admission = core.admit(deadline).await?;
+                core.execute(request, deadline).await
+            }));
+        }
         match core.lifecycle.admit(deadline) {
             Ok(admission) => self.admission = Some(admission),
             Err(error) => return State::Slow(Box::pin(std::future::ready(Err(error)))),
-        }
-        if let Some(route) = self.request.route.clone() {
-            let request = std::mem::take(&mut self.request);
-            return State::Slow(Box::pin(async move {
-                fanout::send_on_route(core, request, &route, deadline).await
-            }));
         }
         let routed = match core.route_request(&mut self.request) {
             Ok(routed) => routed,
@@ -80,8 +81,7 @@ impl<'c, T> Pending<'c, T> {
         match routed {
             Routed::Node(endpoint) => {
                 let trace = self.operation.trace();
-                let options =
-                    SendOptions { asking: false, trace, may_probe: true, queued_at: now, deadline };
+                let options = SendOptions { asking: false, trace, queued_at: now, deadline };
                 self.operation.record_node(endpoint.node.addr());
                 match endpoint.mux(self.request.slot()).submit(&self.request.body, options) {
                     Ok(rx) => State::Waiting { rx, endpoint, deadline },
@@ -94,7 +94,7 @@ impl<'c, T> Pending<'c, T> {
             }
             Routed::Split => {
                 let request = std::mem::take(&mut self.request);
-                State::Slow(Box::pin(fanout::split_by_slot(core, request, deadline)))
+                State::Slow(Box::pin(pipeline::execute_split(core, request, deadline)))
             }
         }
     }
@@ -143,6 +143,7 @@ impl<T: FromReply> Future for Pending<'_, T> {
                             continue;
                         }
                     };
+                    this.core.forget_written(&this.request);
                     return Poll::Ready(this.finish(Ok(value)));
                 }
                 State::Slow(future) => {

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{Request, Route, fanout};
+use super::{Request, Route, fanout, pipeline};
 use crate::addr::NodeAddr;
 use crate::error::{Error, Result, ServerError};
 use crate::node::{FailureReason, NodeHandle, Outcome, RequestFailure, SendOptions};
 use crate::slot::Slot;
 use crate::table::Flags;
-use crate::topology::Kind;
 use crate::topology::hints::Hint;
 use crate::value::Value;
 use crate::view::{Core, Endpoint, Routed};
@@ -32,18 +31,17 @@ pub(crate) enum Action {
         error: Error,
         uses_budget: bool,
     },
-    /// The node is unreachable. Try a replica of its shard, which may have been promoted.
-    Probe,
 }
 
-/// Returns the action for the `outcome` of `request` on `node`. Also updates the counters and
-/// raises topology hints.
+/// Returns the action for the `outcome` of `request` on `node`. Also updates the counters and the
+/// cache, and raises topology hints.
 pub(crate) fn classify(
     core: &Core,
     request: &Request,
     node: &NodeHandle,
     outcome: Outcome,
 ) -> Action {
+    core.forget_written(request);
     match outcome {
         Ok(Value::Error(error)) => classify_error(core, request, node, error),
         Ok(value) => Action::Done(Ok(value)),
@@ -70,7 +68,8 @@ fn classify_error(core: &Core, request: &Request, node: &NodeHandle, error: Serv
             None => Action::Done(Err(Error::Server(error))),
         },
         // A node that has been removed from the cluster knows no owner, so it cannot redirect.
-        "CLUSTERDOWN" if error.message() == "Hash slot not served" => {
+        "CLUSTERDOWN" if error.is_slot_not_served() => {
+            node.info.health.report_failure();
             core.hints.raise(Hint::Uncovered);
             Action::Backoff(Error::Server(error))
         }
@@ -81,23 +80,29 @@ fn classify_error(core: &Core, request: &Request, node: &NodeHandle, error: Serv
         "UNBLOCKED" if error.message().contains("instance state changed") => {
             Action::Backoff(Error::Server(error))
         }
-        "READONLY" if request.info.is_none_or(|info| info.flags.has(Flags::WRITE)) => {
-            core.hints.raise(Hint::ReadOnly);
-            Action::Backoff(Error::Server(error))
-        }
-        // A script has already started when its write is rejected, so it is not retried.
-        "READONLY" if core.config.uses_sentinel() => {
-            core.hints.raise(Hint::ReadOnly);
-            Action::Done(Err(Error::Server(error)))
+        "READONLY" => {
+            // A script has already started when its write is rejected, so it is not retried.
+            let is_write = request.info.is_none_or(|info| info.flags.has(Flags::WRITE));
+            if node.info.is_movable() {
+                node.info.health.report_demotion();
+            } else if is_write || core.config.uses_sentinel() {
+                core.hints.raise(Hint::ReadOnly);
+            }
+            let error = Error::Server(error);
+            if is_write { Action::Backoff(error) } else { Action::Done(Err(error)) }
         }
         _ => Action::Done(Err(Error::Server(error))),
     }
 }
 
-fn classify_failure(request: &Request, node: &NodeHandle, failure: RequestFailure) -> Action {
+pub(super) fn classify_failure(
+    request: &Request,
+    node: &NodeHandle,
+    failure: RequestFailure,
+) -> Action {
     let addr = || node.addr().clone();
-    // The retries of a retired node go to its successor, so they add no load to a failing node.
-    let uses_budget = !node.is_retired();
+    // The retries of a replaced node go to its successor, so they add no load to a failing node.
+    let uses_budget = !node.is_retired() && !matches!(failure.reason, FailureReason::Rerouted);
     let (cause, is_unsent) = match failure.reason {
         FailureReason::Timeout => return Action::Done(Err(Error::Timeout { sent: failure.sent })),
         FailureReason::Overloaded => return Action::Done(Err(Error::Overloaded { node: addr() })),
@@ -105,11 +110,7 @@ fn classify_failure(request: &Request, node: &NodeHandle, failure: RequestFailur
             return Action::Done(Err(Error::Timeout { sent: true }));
         }
         FailureReason::Closed => return Action::Done(Err(Error::Closed)),
-        FailureReason::Rerouted => {
-            let error = Error::Unavailable { node: addr(), cause: "its role changed".into() };
-            return Action::Retry { error, uses_budget: false };
-        }
-        FailureReason::Probe => return Action::Probe,
+        FailureReason::Rerouted => ("the node was replaced".into(), !failure.sent),
         FailureReason::Unavailable(cause) => {
             let error = Error::Unavailable { node: addr(), cause };
             return Action::Retry { error, uses_budget };
@@ -227,41 +228,9 @@ pub(crate) async fn run_to_completion(
     mut outcome: Outcome,
     deadline: Instant,
 ) -> Result<Value> {
-    let queued_at = Instant::now();
     let mut retry_state = RetryState::new(core, deadline);
-    // While `endpoint` is a replica that is being probed, this is its unreachable primary.
-    let mut probing: Option<Endpoint> = None;
-    let mut may_probe = true;
     loop {
-        if let Some(primary) = probing.take() {
-            match &outcome {
-                Ok(value) if !matches!(value, Value::Error(_)) => {
-                    core.promote(primary.node.addr(), endpoint.node.addr());
-                }
-                // A redirection back to the primary means that no replica has been promoted yet.
-                Ok(Value::Error(error)) if error.code() == "MOVED" => {
-                    let target = error.redirection(endpoint.node.addr()).map(|(_, addr)| addr);
-                    if target.as_ref() == Some(primary.node.addr()) {
-                        endpoint = primary;
-                        let options =
-                            SendOptions { may_probe, queued_at, ..SendOptions::new(deadline) };
-                        outcome = send(&endpoint, request, options).await;
-                        continue;
-                    }
-                }
-                // The request may have been executed on the replica, so classify it as usual.
-                Err(failure) if failure.sent && !request.is_repeatable() => {}
-                // The probe was inconclusive. Keep waiting for the primary.
-                _ => {
-                    endpoint = primary;
-                    let options =
-                        SendOptions { may_probe, queued_at, ..SendOptions::new(deadline) };
-                    outcome = send(&endpoint, request, options).await;
-                    continue;
-                }
-            }
-        }
-        let mut options = SendOptions { may_probe, ..SendOptions::new(deadline) };
+        let mut asking = false;
         match classify(core, request, &endpoint.node, outcome) {
             Action::Done(result) => return result,
             Action::Moved(_, addr) => {
@@ -271,7 +240,7 @@ pub(crate) async fn run_to_completion(
             Action::Ask(addr) => {
                 retry_state.redirect(&addr).await?;
                 endpoint = redirect_endpoint(core, &addr)?;
-                options.asking = true;
+                asking = true;
             }
             Action::Backoff(error) => {
                 retry_state.backoff(error).await?;
@@ -296,18 +265,8 @@ pub(crate) async fn run_to_completion(
                 }
                 endpoint = next;
             }
-            Action::Probe => {
-                let successor = core.failover_candidate(endpoint.node.addr());
-                match successor.filter(|_| request.route.is_none()) {
-                    Some(successor) => {
-                        core.counters.probes.add(1);
-                        probing = Some(std::mem::replace(&mut endpoint, successor));
-                    }
-                    None => may_probe = false,
-                }
-                options = SendOptions { may_probe, queued_at, ..options };
-            }
         }
+        let options = SendOptions { asking, ..SendOptions::new(deadline) };
         outcome = send(&endpoint, request, options).await;
     }
 }
@@ -317,16 +276,11 @@ fn redirect_endpoint(core: &Core, addr: &NodeAddr) -> Result<Endpoint> {
 }
 
 /// Routes `request` again with the current topology. A request for a specific node stays on
-/// `endpoint`. In a cluster, so does a request without a slot or with any explicit route.
+/// `endpoint`.
 fn reroute(core: &Core, request: &Request, endpoint: &Endpoint) -> Result<Endpoint> {
-    let is_standalone = core.view.load().snapshot.kind() == Kind::Standalone;
     let routed = match &request.route {
-        None if is_standalone || request.slot().is_some() => {
-            core.route_request(&mut request.clone())?
-        }
-        Some(route @ (Route::Slot(_) | Route::AnyPrimary)) if is_standalone => {
-            fanout::resolve_route(core, route)?
-        }
+        None => core.route_request(&mut request.clone())?,
+        Some(route @ (Route::Slot(_) | Route::AnyPrimary)) => fanout::resolve_route(core, route)?,
         _ => return Ok(endpoint.clone()),
     };
     match routed {
@@ -338,7 +292,7 @@ fn reroute(core: &Core, request: &Request, endpoint: &Endpoint) -> Result<Endpoi
 impl Core {
     /// Executes `request` as one operation for tracing and metrics.
     pub(crate) async fn run(&self, mut request: Request, deadline: Instant) -> Result<Value> {
-        let _admission = self.lifecycle.admit(deadline)?;
+        let _admission = self.admit(deadline).await?;
         request.start_operation(self);
         let operation = request.operation.clone();
         let result = self.execute(request, deadline).await;
@@ -354,7 +308,7 @@ impl Core {
         match self.route_request(&mut request)? {
             Routed::Node(endpoint) => send_with_retries(self, &request, endpoint, deadline).await,
             Routed::FanOut => fanout::broadcast(self, request, deadline).await,
-            Routed::Split => fanout::split_by_slot(self, request, deadline).await,
+            Routed::Split => pipeline::execute_split(self, request, deadline).await,
         }
     }
 }

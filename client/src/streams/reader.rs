@@ -5,8 +5,7 @@
 //! ```
 //!
 //! A failed `XREADGROUP` or `XAUTOCLAIM` may have assigned entries to the consumer, so the reader
-//! reads its pending entries again after an error. That read uses a shared connection, which also
-//! makes the client look for a promoted replica. Dedicated connections do not.
+//! reads its pending entries again after an error.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -26,7 +25,7 @@ const BLOCK_MIN: Duration = Duration::from_millis(1);
 /// Limits the time in which an unresponsive server cannot be told from an idle stream.
 const BLOCK_MAX: Duration = Duration::from_secs(5);
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// The options of [`ConsumerBuilder`](super::ConsumerBuilder).
 #[derive(Debug, Clone)]

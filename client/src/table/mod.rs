@@ -131,6 +131,15 @@ pub enum ResponsePolicy {
 }
 
 impl CommandInfo {
+    /// Returns `true` if the command runs a script that may write.
+    pub(crate) fn is_script(&self) -> bool {
+        matches!(self.name, "EVAL" | "EVALSHA" | "FCALL")
+    }
+
+    pub(crate) fn is_wait(&self) -> bool {
+        self.flags.has(Flags::BLOCKING) && matches!(self.name, "WAIT" | "WAITAOF")
+    }
+
     /// Returns `true` if the command is read-only or idempotent, and can therefore be retried after
     /// its reply was lost.
     pub(crate) fn is_repeatable(&self) -> bool {

@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::source::{FetchResult, TopologySource};
 use super::{Snapshot, Verdict, validate};
 use crate::addr::NodeAddr;
-use crate::error::Error;
 use crate::net::NodeError;
 use crate::seeds::Seeds;
 use crate::sentinel::Group;
@@ -21,20 +20,29 @@ const CONCURRENCY_MAX: usize = 3;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
+/// When the attempts to fetch the initial topology end.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Limits {
+    /// No request lasts beyond this time.
+    pub(crate) deadline: Instant,
+    /// No further round starts after this time.
+    pub(crate) retry_until: Instant,
+    /// Replaces `retry_until` if all seeds refuse the connection or the credentials.
+    pub(crate) refused_until: Instant,
+}
+
 /// Queries the seeds until one returns a valid topology.
 ///
 /// Each round queries every seed at most once, three at a time, and rounds are separated by a
-/// backoff with jitter. Fails at `deadline`, or at `refused_deadline` if all seeds refuse the
-/// connection or the credentials. The error lists the last failure of each seed. A request that
-/// `deadline` cuts short does not replace an earlier failure, because it says nothing about the seed.
+/// backoff with jitter. The error lists the last failure of each seed. A request that `deadline`
+/// cuts short does not replace an earlier failure, because it says nothing about the seed.
 pub(crate) async fn bootstrap(
     seeds: &Seeds,
     source: &dyn TopologySource,
     counters: &Counters,
     request_timeout: Duration,
-    deadline: Instant,
-    refused_deadline: Instant,
-) -> Result<Snapshot, Error> {
+    Limits { deadline, retry_until, refused_until }: Limits,
+) -> Result<Snapshot, NodeError> {
     let mut backoff = BACKOFF_MIN;
     let mut earlier_errors = HashMap::new();
     loop {
@@ -85,11 +93,11 @@ pub(crate) async fn bootstrap(
             errors.into_iter().filter_map(|(seed, error)| Some((seed, error?))).collect();
         let next = Instant::now() + backoff.mul_f64(rand::random());
         let all_refused = !errors.is_empty() && errors.iter().all(|(_, error)| error.is_refused);
-        if next >= if all_refused { refused_deadline } else { deadline } {
+        if next >= if all_refused { refused_until } else { retry_until } {
             let source_cause = source_error.map(|reason| format!("seed source: {reason}"));
             let causes = errors.iter().map(|(seed, error)| format!("{seed}: {}", error.cause));
             let causes: Vec<_> = causes.chain(source_cause).collect();
-            return Err(Error::Topology(causes.join("; ").into()));
+            return Err(NodeError { cause: causes.join("; ").into(), is_refused: all_refused });
         }
         earlier_errors = errors.into_iter().collect();
         sleep_until(next).await;
@@ -102,9 +110,8 @@ pub(crate) async fn bootstrap(
 pub(crate) async fn bootstrap_sentinel(
     group: &Arc<Group>,
     counters: &Counters,
-    deadline: Instant,
-    refused_deadline: Instant,
-) -> Result<Snapshot, Error> {
+    Limits { deadline, retry_until, refused_until }: Limits,
+) -> Result<Snapshot, NodeError> {
     let mut backoff = BACKOFF_MIN;
     let mut earlier_error = None;
     loop {
@@ -119,8 +126,8 @@ pub(crate) async fn bootstrap_sentinel(
             Err(_) => earlier_error.unwrap_or_else(|| "Sentinel discovery timed out".into()),
         };
         let next = Instant::now() + backoff.mul_f64(rand::random());
-        if next >= if error.is_refused { refused_deadline } else { deadline } {
-            return Err(Error::Topology(error.cause));
+        if next >= if error.is_refused { refused_until } else { retry_until } {
+            return Err(error);
         }
         earlier_error = Some(error);
         sleep_until(next).await;

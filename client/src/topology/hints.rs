@@ -21,7 +21,7 @@ pub(crate) enum Hint {
     ReadOnly = 2,
     /// A request used a slot whose owner is unknown to the client or to the node.
     Uncovered = 4,
-    /// At least two consecutive connection attempts to a node failed.
+    /// The failure detector suspects a node.
     Unreachable = 8,
     /// The application requested a refresh.
     User = 16,

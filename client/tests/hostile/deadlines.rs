@@ -96,6 +96,7 @@ macro_rules! kinds {
 const OPERATIONS: &[NamedOperation] = kinds! {
     "a read": |client| client.get("k").await?,
     "a write": |client| client.incr("k").await?,
+    "a confirmed write": |client| client.incr("k").timeout(TIMEOUT).wait(1, 0).await?,
     "a raw command": |client| client.cmd("GET").key("k").await?,
     "a large write": |client| client.set("k", "x".repeat(16 << 20)).await?,
     "a split command": |client| client.mget((0..50).map(|n| format!("k{n}"))).await?,
@@ -170,6 +171,17 @@ async fn every_future_completes_by_its_deadline() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn lazy_client_without_servers_fails_every_operation_at_its_deadline() {
+    let mut cluster = MockCluster::start(2).await;
+    inject_fault("refused", &mut cluster);
+    let client = cluster.builder().timeout(TIMEOUT).connect_lazy().unwrap();
+    for (name, call) in OPERATIONS {
+        let result = within(TIMEOUT, name, call(&client)).await;
+        assert!(matches!(result, Err(Error::Topology(_))), "{name}: {result:?}");
+    }
+}
+
 /// Invariant I26.
 #[tokio::test(start_paused = true)]
 async fn closed_client_refuses_every_operation() {
@@ -238,7 +250,7 @@ async fn connect_completes_by_its_deadline() {
 }
 
 /// Invariant I9: while a node is unresponsive, its pending requests stay within the connection's
-/// count and byte limits. Further requests are rejected immediately, and all capacity is released
+/// count and byte limits. Further requests wait until their timeout, and all capacity is released
 /// afterwards.
 #[tokio::test(start_paused = true)]
 async fn requests_to_an_unresponsive_node_are_bounded() {

@@ -107,7 +107,7 @@ async fn requests_to_a_lost_node_are_failed_in_small_groups() {
     const WAITING: usize = 3000;
     let cluster = MockCluster::start(1).await;
     let silent_for = Duration::from_millis(200);
-    let client = cluster.builder().unresponsive_after(silent_for).connect().await.unwrap();
+    let client = cluster.client().await;
     cluster.script(|call| (call.name == "INCR").then_some(Action::Silence));
     let start = Instant::now();
     let tasks: Vec<_> = (0..WAITING)
@@ -116,6 +116,8 @@ async fn requests_to_a_lost_node_are_failed_in_small_groups() {
             tokio::spawn(async move { (client.incr("k").await, start.elapsed()) })
         })
         .collect();
+    tokio::time::sleep(silent_for).await;
+    cluster.hang_up();
     let mut wakeups = std::collections::BTreeMap::<Duration, usize>::new();
     for task in tasks {
         let (result, at) = task.await.unwrap();
@@ -190,7 +192,7 @@ async fn the_circuit_of_a_dead_node_opens() {
     for _ in 0..1000 {
         client.get(&key).await.unwrap_err();
     }
-    // One command per 100 ms is let through and waits. The others are rejected immediately.
+    // One command at a time is let through and waits. The others are rejected immediately.
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
     assert!(client.stats().circuit_rejected > 900, "{:?}", client.stats());
     cluster.restart(0).await;

@@ -10,6 +10,7 @@
 #![allow(unreachable_pub, reason = "the mock server is written like a library")]
 
 mod deadlines;
+mod detector;
 mod failures;
 mod malformed_replies;
 mod redirects;

@@ -129,7 +129,8 @@ async fn unresponsive_node_is_bounded_in_requests_and_time() {
     assert!(start.elapsed() < Duration::from_millis(600), "{:?}", start.elapsed());
 }
 
-/// A connection that stops delivering replies is replaced, so later commands succeed.
+/// A connection that stops delivering replies is replaced once its commands have timed out, so
+/// later commands succeed.
 #[tokio::test(start_paused = true)]
 async fn unresponsive_connection_is_replaced() {
     let cluster = MockCluster::start(1).await;
@@ -141,7 +142,9 @@ async fn unresponsive_connection_is_replaced() {
         silent.then_some(Action::Silence)
     });
     let start = Instant::now();
-    assert_eq!(client.get("k").await.unwrap(), None, "the read should be retried");
+    let error = client.get("k").timeout(Duration::from_secs(1)).await.unwrap_err();
+    assert!(matches!(error, Error::Timeout { sent: true }), "{error:?}");
+    assert_eq!(client.get("k").await.unwrap(), None);
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
 }
 

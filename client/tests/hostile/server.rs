@@ -354,7 +354,9 @@ fn parse(buffer: &[u8]) -> Option<(Vec<String>, usize)> {
 
 fn split_name(mut args: Vec<String>) -> (String, Vec<String>) {
     let mut name = args.remove(0).to_ascii_uppercase();
-    if matches!(name.as_str(), "CLUSTER" | "CLIENT" | "COMMAND" | "SCRIPT") && !args.is_empty() {
+    if matches!(name.as_str(), "CLUSTER" | "CLIENT" | "COMMAND" | "MEMORY" | "SCRIPT")
+        && !args.is_empty()
+    {
         name = format!("{name} {}", args.remove(0).to_ascii_uppercase());
     }
     (name, args)
@@ -447,7 +449,11 @@ impl ClusterState {
         if let Some(target) = importing.filter(|_| !asked_here && !self.data.contains_key(&key)) {
             return format!("-ASK {slot} 127.0.0.1:{}\r\n", self.ports[target]);
         }
-        self.executed.push(call.clone());
+        match call.name.as_str() {
+            "MEMORY USAGE" => return "_\r\n".to_owned(),
+            "PTTL" => return ":-1\r\n".to_owned(),
+            _ => self.executed.push(call.clone()),
+        }
         match call.name.as_str() {
             "GET" => match self.data.get(&key) {
                 Some(value) => bulk(value),

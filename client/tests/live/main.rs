@@ -4,10 +4,13 @@
 
 mod adapters;
 mod basics;
+mod capacity;
 mod close;
+mod consistency;
 mod consumer;
 mod cookbook;
 mod ergonomics;
+mod failover;
 mod features;
 mod mapping;
 mod readme;

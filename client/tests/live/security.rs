@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
@@ -85,39 +85,21 @@ async fn tls_works_for_all_connections_and_verifies_certificates(binary: &Path) 
     assert_connect_fails(&builder().tls(other), "certificate").await;
 }
 
-/// Provides short-lived credentials for one user, then credentials for another.
-struct RotatingCredentials(AtomicU32);
-
-impl CredentialsProvider for RotatingCredentials {
-    fn fetch(&self) -> Fetching<'_, Issued> {
-        let n = self.0.fetch_add(1, Ordering::SeqCst);
-        let credentials = if n == 0 {
-            Credentials::new("first", "one")
-        } else {
-            Credentials::new("second", "two")
-        };
-        let valid_for = (n == 0).then_some(Duration::from_millis(300));
-        Box::pin(async move { Ok(Issued { credentials, valid_for }) })
-    }
-}
-
 async fn credentials_rotate_on_open_connections(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     for server in &cluster.servers {
-        for (user, password) in [("first", ">one"), ("second", ">two")] {
-            let reply = server.call(&["ACL", "SETUSER", user, "on", password, "~*", "&*", "+@all"]);
+        for user in ["first", "second"] {
+            let reply =
+                server.call(&["ACL", "SETUSER", user, "on", ">secret", "~*", "&*", "+@all"]);
             if !reply.starts_with("+OK") {
                 return eprintln!("skipped: the server has no ACL SETUSER: {reply}");
             }
         }
         server.call(&["ACL", "SETUSER", "default", "off"]);
     }
-    let client = cluster
-        .builder()
-        .credentials_provider(RotatingCredentials(AtomicU32::new(0)))
-        .connect()
-        .await
-        .unwrap();
+    let user = Arc::new(std::sync::Mutex::new("first"));
+    let client =
+        cluster.builder().credentials_provider(NamedUser(user.clone())).connect().await.unwrap();
     let whoami = || client.cmd("ACL WHOAMI").on(tsubame_client::Route::AnyPrimary).as_::<String>();
     let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let load = tokio::spawn({
@@ -131,6 +113,8 @@ async fn credentials_rotate_on_open_connections(binary: &Path) {
         }
     });
     assert_eq!(whoami().await.unwrap(), "first");
+    client.ping().await.unwrap(); // opens all connections
+    *user.lock().unwrap() = "second";
     let deadline = Instant::now() + MAX_WAIT;
     while client.stats().reauthentications < 3 {
         assert!(Instant::now() < deadline, "{:?}", client.stats());

@@ -51,15 +51,15 @@ fn builder(sentinels: &[Server]) -> ClientBuilder {
     builder.boot_timeout(MAX_WAIT).timeout(MAX_WAIT).unavailable_wait(MAX_WAIT)
 }
 
-struct Deployment {
-    primary: Server,
-    replicas: Vec<Server>,
-    sentinels: Vec<Server>,
+pub(crate) struct Deployment {
+    pub(crate) primary: Server,
+    pub(crate) replicas: Vec<Server>,
+    pub(crate) sentinels: Vec<Server>,
 }
 
 impl Deployment {
     /// Starts the processes and waits until each sentinel knows all others and all replicas.
-    async fn start(replicas: usize, sentinels: usize, config: &str) -> Self {
+    pub(crate) async fn start(replicas: usize, sentinels: usize, config: &str) -> Self {
         let primary = start_node();
         let replicas: Vec<_> = (0..replicas).map(|_| start_node()).collect();
         for replica in &replicas {

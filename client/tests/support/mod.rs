@@ -123,15 +123,44 @@ pub struct Server {
 
 impl Server {
     pub fn start(binary: &Path, extra: &[&str]) -> Server {
-        Self::spawn(binary, "Ready to accept connections", |command, dir, port| {
+        Self::start_on(binary, free_port, extra)
+    }
+
+    fn start_on(binary: &Path, port: impl Fn() -> u16, extra: &[&str]) -> Server {
+        Self::spawn(binary, port, "Ready to accept connections", |command, dir, port| {
             command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
             command.args(["--daemonize", "no", "--appendonly", "no", "--dir"]).arg(dir).args(extra);
         })
     }
 
+    /// Starts a primary and its replica, and waits until they are in sync.
+    pub async fn start_pair(binary: &Path, extra: &[&str]) -> [Server; 2] {
+        let flags = [&["--repl-diskless-sync-delay", "0"], extra].concat();
+        let [primary, replica] = [(); 2].map(|()| Self::start(binary, &flags));
+        replica.call(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]);
+        wait_until("the replica is in sync", async || replica.reports("master_link_status:up"))
+            .await;
+        [primary, replica]
+    }
+
+    /// Starts the members of Tsubame's replication group `shop`. Also returns their Sentinel ports.
+    pub fn start_group(binary: &Path, size: usize) -> (Vec<Server>, Vec<u16>) {
+        let ports: Vec<_> = (0..size).map(|_| free_port()).collect();
+        let members: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        let start = |port| {
+            let (sentinel, members) = (free_port(), members.join(","));
+            let flags = format!(
+                "--group-name shop --group-members {members} --sentinel-port {sentinel} \
+                 --cluster-node-timeout 2000"
+            );
+            (Self::start_on(binary, || port, &flags.split(' ').collect::<Vec<_>>()), sentinel)
+        };
+        ports.into_iter().map(start).unzip()
+    }
+
     /// Starts Valkey as a sentinel. `config` must have a `sentinel monitor` line.
     pub fn start_sentinel(valkey: &Path, config: &str) -> Server {
-        Self::spawn(valkey, "+monitor", |command, dir, port| {
+        Self::spawn(valkey, free_port, "+monitor", |command, dir, port| {
             let file = dir.join("sentinel.conf");
             std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n{config}")).unwrap();
             command.arg(file).arg("--sentinel").current_dir(dir);
@@ -140,9 +169,14 @@ impl Server {
 
     /// Starts `binary` with the arguments that `configure` sets for a directory and a port, and
     /// waits until its log contains `ready`.
-    fn spawn(binary: &Path, ready: &str, configure: impl Fn(&mut Command, &Path, u16)) -> Server {
+    fn spawn(
+        binary: &Path,
+        port: impl Fn() -> u16,
+        ready: &str,
+        configure: impl Fn(&mut Command, &Path, u16),
+    ) -> Server {
         for _ in 0..20 {
-            let port = free_port();
+            let port = port();
             let dir =
                 std::env::temp_dir().join(format!("tsubame-client-{}-{port}", std::process::id()));
             std::fs::create_dir_all(&dir).unwrap();
@@ -173,6 +207,12 @@ impl Server {
 
     pub fn addr(&self) -> String {
         format!("127.0.0.1:{}", self.port)
+    }
+
+    /// Returns a builder whose time limits suffice on a busy machine.
+    pub fn builder(&self) -> ClientBuilder {
+        let builder = Client::builder().seed(&self.addr()).unwrap();
+        builder.timeout(MAX_WAIT).connect_timeout(MAX_WAIT).unresponsive_after(MAX_WAIT)
     }
 
     pub fn pid(&self) -> u32 {

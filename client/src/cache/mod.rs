@@ -13,9 +13,15 @@
 //!   of that slot are removed.
 //! - A token is created only if no slot has moved since its request was routed. The *epoch* detects
 //!   this.
+//! - A write of this client removes the entries and tokens of its keys before its caller continues.
+//! - An entry expires no later than the keys and hash fields that it was read from.
 //! - Errors are never cached.
 
+mod expiry;
+
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,16 +30,19 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::node::SendOptions;
+use crate::node::{Mux, SendOptions};
+use crate::replicas::ReadFrom;
 use crate::request::{Body, Command, Detached, Request, run_to_completion};
 use crate::slot::Slot;
 use crate::stats::Counters;
 use crate::table::{CommandInfo, Flags, known};
 use crate::value::{Arg, FromReply, Value};
-use crate::view::Routed;
+use crate::view::{Core, Routed};
 
 /// The approximate memory overhead of an entry.
 const ENTRY_OVERHEAD_BYTES: usize = 200;
+/// Keeps the time of expiry in range.
+const LIFETIME_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 
 #[derive(Debug)]
 struct Entry {
@@ -73,7 +82,9 @@ struct Inner {
 pub(crate) struct Cache {
     inner: Mutex<Inner>,
     bytes_max: usize,
-    counters: std::sync::Arc<Counters>,
+    counters: Arc<Counters>,
+    /// Whether the servers are too old to expire hash fields.
+    lacks_field_ttls: AtomicBool,
 }
 
 impl Inner {
@@ -97,6 +108,13 @@ impl Inner {
         true
     }
 
+    /// Removes the tokens and entries that read `key`, and returns the number of entries.
+    fn remove_key(&mut self, key: &[u8]) -> u64 {
+        self.tokens.retain(|_, token| !token.keys.iter().any(|it| it == key));
+        let frames = self.by_key.remove(key).unwrap_or_default();
+        frames.iter().filter(|frame| self.remove(frame)).count() as u64
+    }
+
     fn remove_where(&mut self, should_remove: impl Fn(Slot, u64) -> bool) -> u64 {
         self.tokens.retain(|_, token| !should_remove(token.slot, token.mux_id));
         let frames: Vec<Bytes> = (self.entries.iter())
@@ -108,8 +126,8 @@ impl Inner {
 }
 
 impl Cache {
-    pub(crate) fn new(bytes_max: usize, counters: std::sync::Arc<Counters>) -> Self {
-        Self { inner: Mutex::default(), bytes_max, counters }
+    pub(crate) fn new(bytes_max: usize, counters: Arc<Counters>) -> Self {
+        Self { inner: Mutex::default(), bytes_max, counters, lacks_field_ttls: false.into() }
     }
 
     /// Returns the cached reply to `frame` if it was read on the connection `mux_id` and has not
@@ -181,16 +199,45 @@ impl Cache {
             // A null key list invalidates everything, for example after `FLUSHALL`.
             None => inner.remove_where(|_, entry_mux_id| entry_mux_id == mux_id),
             Some(keys) => {
-                let mut removed = 0;
-                for key in keys.iter().filter_map(Value::as_bytes) {
-                    inner.tokens.retain(|_, token| !token.keys.contains(key));
-                    let frames = inner.by_key.get(key).cloned().unwrap_or_default();
-                    removed += frames.iter().filter(|frame| inner.remove(frame)).count() as u64;
-                }
-                removed
+                keys.iter().filter_map(Value::as_bytes).map(|key| inner.remove_key(key)).sum()
             }
         };
         self.counters.cache_invalidations.add(removed);
+    }
+
+    /// Removes what `request` may have changed.
+    fn handle_write(&self, request: &Request) {
+        let removed = match request.info.map(|info| info.name) {
+            Some("FLUSHALL" | "FLUSHDB" | "SWAPDB") => self.inner.lock().remove_where(|_, _| true),
+            // The command table does not list all keys of these commands.
+            None | Some("SORT" | "GEORADIUS" | "GEORADIUSBYMEMBER" | "MIGRATE") => {
+                request.body.args().skip(1).map(|arg| self.inner.lock().remove_key(arg)).sum()
+            }
+            Some(_) => request.keys().iter().map(|key| self.inner.lock().remove_key(key)).sum(),
+        };
+        self.counters.cache_invalidations.add(removed);
+    }
+
+    /// Returns the time until the first of the hash fields in `reply` expires.
+    async fn field_lifetime(
+        &self,
+        connection: &Arc<Mux>,
+        request: &Request,
+        reply: &Value,
+        deadline: Instant,
+    ) -> Duration {
+        let has_ttls = !self.lacks_field_ttls.load(Ordering::Relaxed);
+        let Some(query) = has_ttls.then(|| expiry::field_query(request, reply)).flatten() else {
+            return Duration::MAX;
+        };
+        let pending = connection.submit_many([&query].into_iter(), SendOptions::new(deadline));
+        match pending.replies().await.0.first() {
+            Some(Value::Error(error)) if error.message().starts_with("unknown command") => {
+                self.lacks_field_ttls.store(true, Ordering::Relaxed);
+                Duration::MAX
+            }
+            ttls => ttls.map(expiry::field_lifetime).unwrap_or_default(),
+        }
     }
 
     /// Removes the entries read on a closed connection, which can no longer receive invalidations.
@@ -203,6 +250,17 @@ impl Cache {
         let inner = &mut *self.inner.lock();
         inner.epoch += 1;
         inner.remove_where(|slot, _| moved(slot));
+    }
+}
+
+impl Core {
+    /// Removes the cached values that `request` may have changed. Call this before its caller
+    /// continues, because the server's invalidation may arrive later or on another connection.
+    #[inline]
+    pub(crate) fn forget_written(&self, request: &Request) {
+        if let Some(cache) = self.cache.as_ref().filter(|_| request.may_write()) {
+            cache.handle_write(request);
+        }
     }
 }
 
@@ -250,7 +308,8 @@ pub struct Cached<'c> {
 
 impl Client {
     /// Returns a handle for reads that are cached in this process for at most `ttl`. An entry is
-    /// invalidated earlier if one of its keys changes.
+    /// invalidated earlier if one of its keys changes or expires. A read sees all writes that this
+    /// client has completed, provided that scripts declare their keys.
     ///
     /// The cache must be enabled with
     /// [`client_side_cache`](crate::ClientBuilder::client_side_cache). Otherwise all reads go to
@@ -289,7 +348,8 @@ impl Cached<'_> {
     ///
     /// Only read-only commands whose keys are in one slot are cached. All other commands go to the
     /// server. So do commands with an [explicit route](Command::on), and commands whose reply can
-    /// change without a write, such as `TTL` and `SRANDMEMBER`.
+    /// change without a write, such as `TTL`, `SRANDMEMBER`, `HLEN` and `HVALS`. A reply is cached
+    /// only if the user may send `PTTL`, and for a hash also `HPTTL`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -305,13 +365,17 @@ impl Cached<'_> {
 
     async fn read_through(&self, mut request: Request) -> Result<Value> {
         let core = self.client.core();
+        // A read that bypasses the cache must not be older than a cached one.
+        request.read_from.get_or_insert(ReadFrom::Primary);
         let query = request.query();
         let is_stable_read = |info: &CommandInfo| {
-            info.flags.has(Flags::READONLY) && !info.flags.has(Flags::CHANGING)
+            info.flags.has(Flags::READONLY)
+                && !info.flags.has(Flags::CHANGING)
+                && !expiry::is_unknown(info)
         };
         let is_cacheable = request.route.is_none() && query.info.is_some_and(is_stable_read);
         let deadline = Instant::now() + request.timeout.unwrap_or(core.config.timeout);
-        let _admission = core.lifecycle.admit(deadline)?;
+        let _admission = core.admit(deadline).await?;
         let epoch = core.cache.as_ref().map_or(0, |cache| cache.epoch());
         let endpoint = match core.route(&query)? {
             Routed::Node(endpoint) if !endpoint.is_replica_read => endpoint,
@@ -329,26 +393,26 @@ impl Cached<'_> {
         core.counters.cache_misses.add(1);
         request.start_operation(core);
         request.operation.record_node(endpoint.node.addr());
-        let guard = TokenGuard {
-            cache,
-            token: cache.start_fill(request.keys(), slot, connection.id(), epoch),
-        };
+        let keys = request.keys();
+        let ttl_queries: Vec<_> = keys.iter().map(expiry::key_query).collect();
+        let guard =
+            TokenGuard { cache, token: cache.start_fill(keys, slot, connection.id(), epoch) };
         let mut opt_in = Body::new(&known::CLIENT_CACHING);
         opt_in.push(b"YES");
-        // Send both contiguously, because `CLIENT CACHING YES` applies only to the next command.
-        let bodies = [&opt_in, &request.body].into_iter();
-        let outcome =
-            match connection.submit_many(bodies, SendOptions::new(deadline)).replies().await {
-                (mut values, None) if values.len() == 2 => Ok(values.swap_remove(1)),
-                (_, Some(failure)) => Err(failure),
-                _ => Err(crate::node::RequestFailure {
-                    sent: true,
-                    reason: crate::node::FailureReason::Closed,
-                }),
-            };
-        let result = match outcome {
+        // Send them contiguously, because `CLIENT CACHING YES` applies only to the next command.
+        let bodies: Vec<_> = [&opt_in, &request.body].into_iter().chain(&ttl_queries).collect();
+        let options = SendOptions::new(deadline);
+        let (mut values, failure) =
+            connection.submit_many(bodies.into_iter(), options).replies().await;
+        let result = match failure.map_or_else(|| Ok(values.remove(1)), Err) {
             Ok(value) if !matches!(value, Value::Error(_)) => {
-                cache.finish_fill(guard.token, frame, &value, Instant::now() + self.ttl);
+                let fields = cache.field_lifetime(&connection, &request, &value, deadline).await;
+                let keys = values[1..].iter().map(expiry::key_lifetime);
+                let lifetime = keys.fold(self.ttl.min(fields).min(LIFETIME_MAX), Duration::min);
+                let is_tracked = !matches!(values[0], Value::Error(_));
+                if is_tracked && !lifetime.is_zero() {
+                    cache.finish_fill(guard.token, frame, &value, options.queued_at + lifetime);
+                }
                 Ok(value)
             }
             outcome => {
@@ -366,7 +430,7 @@ mod tests {
     use super::*;
 
     fn cache(bytes_max: usize) -> Cache {
-        Cache::new(bytes_max, std::sync::Arc::default())
+        Cache::new(bytes_max, Arc::default())
     }
 
     fn b(text: &str) -> Bytes {

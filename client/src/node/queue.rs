@@ -1,0 +1,171 @@
+//! The requests of a shared connection that have not been sent yet, in order.
+//!
+//! A request is *admitted* if the connection has capacity for it, and its bytes are then in the
+//! output buffer. Otherwise it *waits*, and shares its large arguments with its caller. The
+//! connection task admits waiting requests, so a caller that is not polled delays no other caller.
+
+use std::collections::VecDeque;
+use std::task::Waker;
+
+use bytes::BytesMut;
+
+use super::failures::FailedRequests;
+use super::mux::{FailureReason, PendingRequest, RequestFailure};
+use crate::builder::Config;
+use crate::request::Body;
+use crate::table::known;
+
+#[derive(Debug, Default, PartialEq, Eq, Clone, Copy)]
+pub(super) enum State {
+    /// The connection task has not been started.
+    #[default]
+    Idle,
+    Running,
+    Closed,
+}
+
+/// A number of commands and their size. Totals wrap around.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Load {
+    pub(super) commands: usize,
+    pub(super) bytes: usize,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    pub(super) out: BytesMut,
+    pub(super) admitted: VecDeque<PendingRequest>,
+    waiting: VecDeque<Waiting>,
+    /// Set while the connection task is waiting for new requests.
+    pub(super) waker: Option<Waker>,
+    pub(super) state: State,
+    /// The total of all admitted requests, except those that failed in this queue.
+    submitted: Load,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    request: PendingRequest,
+    trace: Option<Box<str>>,
+    bodies: Vec<Body>,
+}
+
+impl Queue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.admitted.is_empty() && self.waiting.is_empty()
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Returns what is admitted or in flight, given the total that has `completed`.
+    pub(super) fn outstanding(&self, completed: Load) -> Load {
+        Load {
+            commands: self.submitted.commands.wrapping_sub(completed.commands),
+            bytes: self.submitted.bytes.wrapping_sub(completed.bytes),
+        }
+    }
+
+    /// A single request may exceed the limit on commands, but only if nothing else is outstanding.
+    pub(super) fn has_room(&self, commands: usize, completed: Load, config: &Config) -> bool {
+        let load = self.outstanding(completed);
+        (load.commands + commands <= config.requests_per_connection_max || load.commands == 0)
+            && load.bytes <= config.bytes_per_connection_max
+    }
+
+    #[inline]
+    pub(super) fn admit<'a>(
+        &mut self,
+        mut request: PendingRequest,
+        trace: Option<&str>,
+        bodies: impl Iterator<Item = &'a Body>,
+    ) {
+        let before = self.out.len();
+        if let Some(trace) = trace {
+            write_trace(trace, request.replies_left - 1, &mut self.out);
+        }
+        for body in bodies {
+            debug_assert!(body.argc() > 0);
+            if request.asking {
+                Body::new(&known::ASKING).write_frame(&mut self.out);
+            }
+            body.write_frame(&mut self.out);
+        }
+        request.bytes = self.out.len() - before;
+        self.submitted.commands = self.submitted.commands.wrapping_add(request.command_count());
+        self.submitted.bytes = self.submitted.bytes.wrapping_add(request.bytes);
+        self.admitted.push_back(request);
+    }
+
+    #[cold]
+    pub(super) fn wait(&mut self, request: PendingRequest, trace: Option<&str>, bodies: Vec<Body>) {
+        self.waiting.push_back(Waiting { request, trace: trace.map(Box::from), bodies });
+    }
+
+    /// Admits waiting requests while there is room. Discards those that have been dropped.
+    #[cold]
+    pub(super) fn admit_waiting(&mut self, completed: Load, config: &Config) {
+        while let Some(next) = self.waiting.pop_front() {
+            if !self.has_room(next.request.command_count(), completed, config) {
+                return self.waiting.push_front(next);
+            }
+            if !next.request.is_orphan() {
+                self.admit(next.request, next.trace.as_deref(), next.bodies.iter());
+            }
+        }
+        self.waiting.shrink_to(config.requests_per_connection_max);
+    }
+
+    /// Removes each request for which `reason` returns `Some`. A waiting request that times out
+    /// fails with [`FailureReason::Overloaded`].
+    pub(super) fn remove_where(
+        &mut self,
+        reason: impl Fn(&PendingRequest) -> Option<FailureReason>,
+    ) -> FailedRequests {
+        let mut failed = FailedRequests::new();
+        // Usually no request matches, so search before modifying the queue.
+        if let Some(first) = self.admitted.iter().position(|request| reason(request).is_some()) {
+            let mut to: usize = self.admitted.range(..first).map(|request| request.bytes).sum();
+            let mut from = to;
+            for request in self.admitted.split_off(first) {
+                let bytes = request.bytes;
+                if let Some(reason) = reason(&request) {
+                    let commands = request.command_count();
+                    self.submitted = self.outstanding(Load { commands, bytes });
+                    failed.push_back((request, RequestFailure::unsent(reason)));
+                } else {
+                    // Requests usually expire in order, which needs no copy.
+                    if to == 0 {
+                        bytes::Buf::advance(&mut self.out, std::mem::take(&mut from));
+                    } else if from != to {
+                        self.out.copy_within(from..from + bytes, to);
+                    }
+                    to += bytes;
+                    self.admitted.push_back(request);
+                }
+                from += bytes;
+            }
+            self.out.truncate(to);
+        }
+        self.waiting.retain_mut(|Waiting { request, .. }| {
+            let reason = match reason(request) {
+                None => return true,
+                Some(FailureReason::Timeout) => FailureReason::Overloaded,
+                Some(reason) => reason,
+            };
+            failed.push_back((request.take(), RequestFailure::unsent(reason)));
+            false
+        });
+        failed
+    }
+}
+
+/// Appends a `CLIENT TRACE` that applies to the next `commands` commands.
+#[cold]
+fn write_trace(trace: &str, commands: u32, out: &mut BytesMut) {
+    let mut body = Body::new(&known::CLIENT_TRACE);
+    body.push(trace.as_bytes());
+    body.push(itoa::Buffer::new().format(commands).as_bytes());
+    body.write_frame(out);
+}

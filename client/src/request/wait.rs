@@ -1,0 +1,222 @@
+//! `WAIT` and `WAITAOF`, as the end of a write, a batch or a transaction.
+//!
+//! These commands confirm only the earlier writes of their own connection, and block it. The writes
+//! and the wait are therefore sent together on a dedicated connection, and are never retried once
+//! they may have been executed: a repeated write that changes nothing would be confirmed at once.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::retry::{Action, classify_failure};
+use super::{Body, Command, Detached, Request, pipeline};
+use crate::client::Client;
+use crate::error::{Error, Result};
+use crate::node::{MultiOutcome, NodeHandle};
+use crate::router::MISPLACED_WAIT;
+use crate::table::{CommandInfo, known};
+use crate::value::{Arg, FromReply, Milliseconds, Value};
+use crate::view::Core;
+
+/// `WAIT`: Ends a batch or transaction, and waits until `replicas` replicas have received its
+/// writes, or until `timeout`. For a single write, use [`Command::wait`].
+///
+/// Returns the number of replicas that have, **which is less than `replicas` after a timeout**. For
+/// a batch that writes to several shards, it is the smallest number. The result is an error if a
+/// write did not get through, or [`Error::Unconfirmed`] if its connection was lost afterwards.
+///
+/// Anywhere else, and without a preceding write, the command is refused with [`Error::NoRoute`].
+/// `timeout` extends the client's default timeout.
+///
+/// ```
+/// # tsubame_client_testing::with_replica(async |client, _| {
+/// use std::time::Duration;
+/// use tsubame_client::commands;
+/// let mut batch = client.batch();
+/// batch.push(commands::set("order:1", "paid"));
+/// let copies = batch.push(commands::wait(1, Duration::from_secs(30)));
+/// assert_eq!(batch.run().await.take(copies)?, 1);
+/// # Ok(()) });
+/// ```
+pub fn wait(replicas: impl Arg, timeout: impl Milliseconds) -> Command<u64> {
+    let mut request = Request::new(&known::WAIT);
+    request.arg(replicas);
+    request.milliseconds(timeout);
+    Command::new(request, Detached)
+}
+
+/// `WAITAOF`: Like [`wait`], but waits until the writes are fsynced to the AOF of the primary, if
+/// `local` is 1, and of `replicas` replicas. Returns both counts.
+///
+/// ```
+/// # tsubame_client_testing::with_server(async |client| {
+/// use tsubame_client::commands;
+/// let mut transaction = client.atomic();
+/// transaction.push(commands::set("order:1", "paid"));
+/// let fsynced = transaction.push(commands::waitaof(0, 1, 10));
+/// assert_eq!(transaction.run().await?.take(fsynced)?, (0, 0));
+/// # Ok(()) });
+/// ```
+pub fn waitaof(
+    local: impl Arg,
+    replicas: impl Arg,
+    timeout: impl Milliseconds,
+) -> Command<(u64, u64)> {
+    let mut request = Request::new(&known::WAITAOF);
+    request.arg(local);
+    request.arg(replicas);
+    request.milliseconds(timeout);
+    Command::new(request, Detached)
+}
+
+impl<T: FromReply, K> Command<T, K, &Client> {
+    /// Executes this write, and waits until `replicas` replicas have received it (`WAIT`). It uses
+    /// a dedicated connection, so it delays no other command. `timeout` extends the client's
+    /// default timeout.
+    ///
+    /// A command that changes nothing, such as `SET ... NX` on an existing key, has nothing to wait
+    /// for. It does not confirm an earlier attempt.
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_replica(async |client, _| {
+    /// client.set("order:1", "paid").wait(1, std::time::Duration::from_secs(30)).await?;
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Unconfirmed`] if the write was executed, but too few replicas confirmed it
+    /// within `timeout` or the connection was lost. Returns [`Error::NoRoute`] for a read.
+    pub async fn wait(self, replicas: u64, timeout: impl Milliseconds) -> Result<T> {
+        let (reply, count) = self.followed_by(wait(replicas, timeout)).await?;
+        require(count, replicas, "replicas received it")?;
+        T::from_reply(reply)
+    }
+
+    /// Like [`wait`](Self::wait), but waits until the write is fsynced to the AOF of the primary, if
+    /// `local` is 1, and of `replicas` replicas (`WAITAOF`).
+    ///
+    /// ```
+    /// # tsubame_client_testing::with_server(async |client| {
+    /// let result = client.set("order:1", "paid").waitaof(1, 0, 1000).await;
+    /// assert_eq!(result.unwrap_err().kind(), "unconfirmed", "this server has no AOF");
+    /// # Ok(()) });
+    /// ```
+    pub async fn waitaof(self, local: u64, replicas: u64, timeout: impl Milliseconds) -> Result<T> {
+        let (reply, counts) = self.followed_by(waitaof(local, replicas, timeout)).await?;
+        require(counts.0, local, "primaries fsynced it")?;
+        require(counts.1, replicas, "replicas fsynced it")?;
+        T::from_reply(reply)
+    }
+
+    async fn followed_by<W: FromReply>(self, wait: Command<W>) -> Result<(Value, W)> {
+        let (core, timeout) = (self.executor.core(), self.request.timeout);
+        let mut results = pipeline(core, vec![self.request, wait.request], timeout).await;
+        let counts = results.remove(1);
+        Ok((results.remove(0)?, W::from_reply(counts?)?))
+    }
+}
+
+fn require(count: u64, required: u64, what: &str) -> Result<()> {
+    match count >= required {
+        true => Ok(()),
+        false => Err(unconfirmed(format_args!("{count} of {required} {what} in time"))),
+    }
+}
+
+fn unconfirmed(cause: impl std::fmt::Display) -> Error {
+    Error::Unconfirmed { cause: cause.to_string().into() }
+}
+
+/// The `WAIT` and `WAITAOF` commands at the end of a batch or transaction, each with the worst of
+/// its results so far.
+#[derive(Default)]
+pub(crate) struct Waits(Vec<(Request, Option<Result<Value>>)>);
+
+impl Waits {
+    /// Resolves `requests` and removes the waits from their end. Fails if a wait is elsewhere, has
+    /// a route or follows no write.
+    pub(crate) fn split_off(requests: &mut Vec<Request>) -> Result<Self> {
+        requests.iter_mut().for_each(Request::resolve);
+        let is_wait = |request: &Request| request.info.is_some_and(CommandInfo::is_wait);
+        let Some(first) = requests.iter().position(is_wait) else { return Ok(Self::default()) };
+        let waits = requests.split_off(first);
+        let is_valid = waits.iter().all(|request| is_wait(request) && request.route.is_none());
+        if !is_valid || !requests.iter().any(Request::may_write) {
+            return Err(Error::NoRoute(MISPLACED_WAIT));
+        }
+        requests.iter_mut().for_each(|request| request.no_retry = true);
+        Ok(Self(waits.into_iter().map(|request| (request, None)).collect()))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn bodies(&self) -> impl Iterator<Item = &Body> {
+        self.0.iter().map(|(request, _)| &request.body)
+    }
+
+    /// Returns the sum of the timeout arguments.
+    pub(crate) fn duration(&self) -> Duration {
+        let parse =
+            |body: &Body| std::str::from_utf8(body.args().last()?).ok()?.parse::<u32>().ok();
+        Duration::from_millis(self.bodies().filter_map(parse).map(u64::from).sum())
+    }
+
+    /// Returns the deadline of the operation. Only the default timeout is extended.
+    pub(crate) fn deadline(&self, core: &Core, timeout: Option<Duration>) -> Instant {
+        Instant::now() + timeout.unwrap_or_else(|| core.config.timeout + self.duration())
+    }
+
+    /// Records the replies to the waits on a connection that has executed a write.
+    pub(crate) fn record(&mut self, node: &NodeHandle, (values, failure): MultiOutcome) {
+        let mut values = values.into_iter();
+        for (request, worst) in &mut self.0 {
+            let result = match values.next() {
+                Some(Value::Error(error)) => Err(unconfirmed(error)),
+                Some(value) => Ok(value),
+                None => match failure.clone().map(|it| classify_failure(request, node, it)) {
+                    Some(Action::Done(Err(Error::MaybeExecuted { node, cause }))) => {
+                        Err(unconfirmed(format_args!("connection to {node} lost ({cause})")))
+                    }
+                    _ => Err(unconfirmed("timed out waiting for a reply")),
+                },
+            };
+            *worst = Some(match worst.take() {
+                Some(earlier) => earlier.and_then(|earlier| Ok(minimum(earlier, result?))),
+                None => result,
+            });
+        }
+    }
+
+    /// Fails the waits, because a write may not have reached its server.
+    pub(crate) fn fail(&mut self, error: &Error) {
+        self.0.iter_mut().for_each(|(_, worst)| *worst = Some(Err(error.clone())));
+    }
+
+    pub(crate) fn into_results(self) -> impl Iterator<Item = Result<Value>> {
+        self.0.into_iter().map(|(_, worst)| worst.unwrap_or(Err(Error::NoRoute(MISPLACED_WAIT))))
+    }
+}
+
+/// Splits the outcome of `count` commands and the waits after them into the outcomes of both.
+pub(crate) fn split_outcome(
+    (mut values, failure): MultiOutcome,
+    count: usize,
+) -> (MultiOutcome, MultiOutcome) {
+    let waits = values.split_off(count.min(values.len()));
+    let earlier_failure = failure.clone().filter(|_| values.len() < count);
+    ((values, earlier_failure), (waits, failure))
+}
+
+/// Returns the smaller count, or the element-wise smaller counts.
+fn minimum(one: Value, other: Value) -> Value {
+    match (one, other) {
+        (Value::Int(one), Value::Int(other)) => Value::Int(one.min(other)),
+        (Value::Array(one), Value::Array(other)) => {
+            Value::Array(one.into_iter().zip(other).map(|(a, b)| minimum(a, b)).collect())
+        }
+        _ => Value::Null,
+    }
+}
