@@ -27,6 +27,8 @@ pub mod cookbook {
         queue;
         /// Notifying all instances of an application when a setting changes.
         pub_sub;
+        /// An axum service with sessions, a cache, a queue worker and a lock.
+        web_service;
     }
 }
 

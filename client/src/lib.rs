@@ -60,6 +60,7 @@ mod addr;
 mod blocking;
 mod builder;
 mod cache;
+mod cache_aside;
 mod client;
 pub mod commands;
 #[cfg(feature = "compat-redis-rs")]
@@ -69,7 +70,9 @@ mod detector;
 mod error;
 mod events;
 pub mod guide;
+mod lease;
 mod lifecycle;
+mod lock;
 #[cfg(feature = "serde")]
 mod mapping;
 mod net;
@@ -103,12 +106,14 @@ pub use addr::NodeAddr;
 pub use blocking::Blocking;
 pub use builder::{ClientBuilder, Mode};
 pub use cache::Cached;
+pub use cache_aside::CacheAside;
 pub use client::{Client, NodeStatus};
 #[cfg(feature = "compat-redis-rs")]
 pub use compat::RedisRsConnection;
 pub use credentials::{Credentials, CredentialsProvider, Fetching, Issued};
 pub use error::{Error, Executed, Result, ServerError};
 pub use events::{TopologyEvent, TopologyEvents};
+pub use lock::{Lock, LockGuard};
 #[cfg(feature = "serde")]
 pub use mapping::{Fields, Json};
 pub use net::Resolver;

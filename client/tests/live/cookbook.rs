@@ -35,7 +35,7 @@ async fn examples_run_successfully(binary: &Path) {
     rate_limiter::show(&client).await.unwrap();
 }
 
-/// Every example is run above and is listed in the README and the guide.
+/// Every example is run, above or in `web_service.rs`, and is listed in the README and the guide.
 #[test]
 fn every_example_is_tested_and_documented() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -47,7 +47,8 @@ fn every_example_is_tested_and_documented() {
     for file in std::fs::read_dir(root.join("examples")).unwrap() {
         let file = file.unwrap().file_name().into_string().unwrap();
         let name = file.strip_suffix(".rs").unwrap();
-        assert!(here.contains(&format!("{name}::show(")), "{name} is not run");
+        let is_run = name == "web_service" || here.contains(&format!("{name}::show("));
+        assert!(is_run, "{name} is not run");
         assert!(readme.contains(&format!("(examples/{file})")), "{name} is not in README.md");
         assert!(guide.contains(&format!(" {name};")), "{name} is not in the guide");
     }

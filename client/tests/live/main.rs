@@ -5,6 +5,7 @@
 mod adapters;
 mod basics;
 mod capacity;
+mod cache_aside;
 mod close;
 mod consistency;
 mod consumer;
@@ -12,6 +13,7 @@ mod cookbook;
 mod ergonomics;
 mod failover;
 mod features;
+mod lock;
 mod mapping;
 mod readme;
 mod security;
@@ -22,3 +24,4 @@ mod subscriptions;
 #[path = "../support/mod.rs"]
 mod support;
 mod table;
+mod web_service;
