@@ -15,6 +15,7 @@ from . import require
 DISCONNECTED = (r"^(ConnectionError|TimeoutError|BusyLoadingError|MessageLost|LockNotOwnedError)"
                 r"|ECONNREFUSED|ECONNRESET|EPIPE|Connection is closed|socket disconnected|LOADING"
                 r"|ALERT_DECODE_ERROR"
+                r"|^RustClientError: (maybe_executed|timeout|topology|unavailable):"
                 # ioredis repeats a request whose reply was lost, and the job is already finished.
                 # If the lock was lost instead, the attempt runs twice, which jobs.py detects.
                 r"|Missing (lock|key) for job \S+ moveToFinished")
@@ -23,7 +24,8 @@ DEMOTED = r"^ReadOnlyError|READONLY|UNBLOCKED"
 NO_PRIMARY = r"^Master(NotFound|Down)Error|MASTERDOWN|NOREPLICAS|All sentinels are unreachable"
 # The last two are the words of redis-py and ioredis for nodes that redirect to each other.
 TRY_AGAIN = r"^TryAgainError|TTL exhausted|Too many Cluster redirections.* MOVED"
-CLUSTER_DOWN = r"^ClusterDownError|CLUSTERDOWN|Too many Cluster redirections|refresh slots cache"
+CLUSTER_DOWN = (r"^ClusterDownError|CLUSTERDOWN|Too many Cluster redirections|refresh slots cache"
+                r"|^RustClientError: (slot_not_covered|too_many_redirects):")
 DISK_FULL = r"MISCONF"
 # Expiry times are rounded, and an import converts them.
 EXPIRY_TOLERANCE_SECONDS = 0.05
