@@ -23,7 +23,7 @@ use tokio::sync::Mutex;
 use tower_service::Service;
 use tsubame_client::{CacheAside, Client, Error};
 
-const TTL_SECONDS: u64 = 3600;
+const TTL: Duration = Duration::from_secs(3600);
 /// The hash tag puts the queue and the lists of its workers in one cluster slot.
 const QUEUE: &str = "{shop:jobs}:waiting";
 
@@ -85,13 +85,13 @@ impl IntoResponse for AppError {
 
 async fn log_in(State(app): State<App>, user: String) -> Result<String> {
     let id = format!("{:032x}", rand::random::<u128>());
-    app.client.set(format!("shop:session:{id}"), user).ex(TTL_SECONDS).idempotent().await?;
+    app.client.set(format!("shop:session:{id}"), user).ex(TTL).idempotent().await?;
     Ok(id)
 }
 
 /// Returns the user of a session, and extends the session.
 async fn session(State(app): State<App>, Path(id): Path<String>) -> Result<String> {
-    let user = app.client.getex(format!("shop:session:{id}")).ex(TTL_SECONDS).idempotent();
+    let user = app.client.getex(format!("shop:session:{id}")).ex(TTL).idempotent();
     user.as_::<Option<String>>().await?.ok_or(AppError::NotFound)
 }
 
@@ -159,14 +159,14 @@ async fn run_next_job(client: &Client, taken: &str) -> Result<(), Error> {
     while client.lmove(taken, QUEUE, "RIGHT", "LEFT").await?.is_some() {}
     let next = client.blocking().blmove(QUEUE, taken, "LEFT", "RIGHT", 5);
     if let Some(id) = next.as_::<Option<String>>().await? {
-        client.set(result_key(&id), format!("invoice {id}")).ex(TTL_SECONDS).await?;
+        client.set(result_key(&id), format!("invoice {id}")).ex(TTL).await?;
         client.lrem(taken, 1, id).await?;
     }
     Ok(())
 }
 
 pub async fn serve(client: Client, listener: TcpListener) -> std::io::Result<()> {
-    let cache = CacheAside::new(&client, Duration::from_secs(TTL_SECONDS));
+    let cache = CacheAside::new(&client, TTL);
     let router: Router = Router::new()
         .route("/sessions", post(log_in))
         .route("/sessions/{id}", get(session).delete(log_out))
@@ -192,7 +192,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         [Err(_), Err(_), Err(_)] => builder,
         [ca, cert, key] => builder.tls(tsubame_client::Tls::mutual(&ca??, &cert??, &key??)?),
     };
-    let client = builder.url(&setting("REDIS_URL", "redis://127.0.0.1:6379"))?.connect().await?;
+    let client = builder.url(&setting("REDIS_URL", "redis://127.0.0.1:6379"))?.connect_lazy()?;
     let listener = TcpListener::bind(setting("LISTEN", "127.0.0.1:3000")).await?;
     eprintln!("listening on {}", listener.local_addr()?);
     tokio::spawn(run_worker(client.clone(), setting("WORKER_NAME", "first")));

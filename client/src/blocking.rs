@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::builder::FOREVER;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::node::{Purpose, last_reply};
@@ -69,7 +70,7 @@ impl Blocking<'_> {
     /// # Ok(()) });
     /// ```
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = Some(timeout);
+        self.timeout = Some(timeout.min(FOREVER));
         self
     }
 

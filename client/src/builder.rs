@@ -17,6 +17,9 @@ use crate::seeds::{SeedSource, Seeds};
 use crate::sentinel::SentinelSettings;
 use crate::startup;
 
+/// Longer durations are reduced to this one, which can be added to any time.
+pub(crate) const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
+
 /// The kind of deployment that the seeds belong to.
 ///
 /// ```
@@ -61,7 +64,8 @@ pub(crate) struct Config {
     pub(crate) topology_timeout: Duration,
     /// `None` selects the default, which depends on the deployment.
     pub(crate) topology_check_every: Option<Option<Duration>>,
-    pub(crate) exclusive_connections_max: usize,
+    /// `None` selects the default, which depends on the use.
+    pub(crate) exclusive_connections_max: Option<usize>,
     pub(crate) subscription_bytes_max: usize,
     pub(crate) read_from: ReadFrom,
     pub(crate) replica_lag_max: Option<u64>,
@@ -97,7 +101,7 @@ impl Default for Config {
             redirects_max: 5,
             topology_timeout: Duration::from_secs(1),
             topology_check_every: None,
-            exclusive_connections_max: 64,
+            exclusive_connections_max: None,
             subscription_bytes_max: 32 << 20,
             read_from: ReadFrom::Primary,
             replica_lag_max: None,
@@ -320,7 +324,7 @@ impl ClientBuilder {
     /// # Ok(()) });
     /// ```
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.config.timeout = timeout;
+        self.config.timeout = timeout.min(FOREVER);
         self
     }
 
@@ -339,7 +343,7 @@ impl ClientBuilder {
     /// # Ok(()) });
     /// ```
     pub fn boot_timeout(mut self, timeout: Duration) -> Self {
-        self.config.boot_timeout = Some(timeout);
+        self.config.boot_timeout = Some(timeout.min(FOREVER));
         self
     }
 
@@ -354,7 +358,7 @@ impl ClientBuilder {
     /// # Ok(()) });
     /// ```
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.config.connect_timeout = timeout;
+        self.config.connect_timeout = timeout.min(FOREVER);
         self
     }
 
@@ -370,7 +374,7 @@ impl ClientBuilder {
     /// # Ok(()) });
     /// ```
     pub fn unavailable_wait(mut self, wait: Duration) -> Self {
-        self.config.unavailable_wait = wait;
+        self.config.unavailable_wait = wait.min(FOREVER);
         self
     }
 
@@ -389,8 +393,7 @@ impl ClientBuilder {
     /// # Ok(()) });
     /// ```
     pub fn unresponsive_after(mut self, timeout: Duration) -> Self {
-        // The limit keeps the sum with any time in range.
-        self.config.unresponsive_after = timeout.min(Duration::from_secs(u32::MAX.into()));
+        self.config.unresponsive_after = timeout.min(FOREVER);
         self
     }
 
@@ -410,7 +413,7 @@ impl ClientBuilder {
     }
 
     /// Sets the maximum number of outstanding commands per connection. Further commands wait in
-    /// order, and return [`Error::Overloaded`] if their timeout expires first. Default: 10,000.
+    /// order, and return [`Error::Overloaded`] after 80% of their timeout. Default: 10,000.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -466,7 +469,7 @@ impl ClientBuilder {
     /// # Ok(()) });
     /// ```
     pub fn topology_timeout(mut self, timeout: Duration) -> Self {
-        self.config.topology_timeout = timeout;
+        self.config.topology_timeout = timeout.min(FOREVER);
         self
     }
 
@@ -488,7 +491,8 @@ impl ClientBuilder {
 
     /// Sets the maximum number of dedicated connections per node for each of three uses: blocking
     /// commands, [`Client::watch`], and writes with [`WAIT`](crate::Command::wait). Further
-    /// requests wait, and return [`Error::Overloaded`] if their timeout expires first. Default: 64.
+    /// requests wait, and return [`Error::Overloaded`] after 80% of their timeout. Default: 1,024
+    /// for blocking commands, and 64 for the others.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -498,7 +502,7 @@ impl ClientBuilder {
     /// # Ok(()) });
     /// ```
     pub fn exclusive_connections_max(mut self, count: usize) -> Self {
-        self.config.exclusive_connections_max = count;
+        self.config.exclusive_connections_max = Some(count);
         self
     }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::builder::FOREVER;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::lease::{Attempt, Lease, OWNER_PREFIX, backoff};
@@ -52,7 +53,12 @@ impl CacheAside {
     /// Creates a cache whose values expire after `ttl`, which must be at least one millisecond.
     /// Performs no I/O. See [`CacheAside`] for an example.
     pub fn new(client: &Client, ttl: Duration) -> Self {
-        Self { client: client.clone(), ttl, lease: Duration::from_secs(10), queues: Arc::default() }
+        Self {
+            client: client.clone(),
+            ttl: ttl.min(FOREVER),
+            lease: Duration::from_secs(10),
+            queues: Arc::default(),
+        }
     }
 
     /// Sets how long a crashed loader can delay the others, from 100 milliseconds to 24 hours. A

@@ -18,8 +18,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::addr::NodeAddr;
+use crate::error::ServerError;
 use crate::net::{ConnectOptions, dial};
-use crate::node::{Mux, NodeHandle, SendOptions, Usage};
+use crate::node::{Mux, NodeHandle, SendOptions, Standing, Usage};
 use crate::protocol::HelloReply;
 use crate::request::Body;
 use crate::slot::Slot;
@@ -52,8 +53,15 @@ pub(crate) async fn run(core: Arc<Core>, mut nodes: mpsc::UnboundedReceiver<Weak
 
 struct Detector {
     core: Arc<Core>,
-    /// Whether the servers reject the probe with a key, so that only `HELLO` can be used.
+    /// Whether the servers reject the probe with a key, as for a user with key patterns.
     is_key_probe_denied: AtomicBool,
+}
+
+/// Whether a node is asked about itself, or about a suspect primary.
+#[derive(PartialEq)]
+enum Probe {
+    Heartbeat,
+    Witness,
 }
 
 struct Monitor {
@@ -143,18 +151,22 @@ impl Monitor {
     /// Sends a heartbeat if one is due, and schedules the next one.
     fn send_heartbeat(&mut self, node: &Arc<NodeHandle>) {
         let health = &node.info.health;
-        let is_needed = health.has_listeners() || health.is_removed();
+        let is_needed = health.has_listeners() || health.needs_heartbeat() || !health.is_serving();
         // A demoted standalone server still serves reads and `PUBLISH`, so only its role shows that
         // a client which sends nothing else has to move.
         let checks_role = node.info.is_movable() && node.muxes().any(|mux| mux.is_connected());
         let replies = node.muxes().map(|mux| mux.successes()).sum();
         let is_in_use = checks_role && replies > self.idle_replies;
         let now = Instant::now();
+        // The first heartbeat goes out at once, so that it reaches the same server as its listener.
+        let is_first = is_needed && self.heartbeat_at.is_none();
         let is_due = self.heartbeat_at.take_if(|at| *at <= now).is_some();
-        if health.take_failure() || (is_due && (is_needed || is_in_use)) {
+        if is_first || (is_due && (is_needed || is_in_use)) {
+            health.clear_heartbeat_request();
             self.idle_replies = replies;
             for mux in node.heartbeat_muxes() {
-                self.idle_replies += u64::from(self.detector.probe(node, mux, self.key.as_deref()));
+                let is_sent = self.detector.probe(node, mux, self.key.as_deref(), Probe::Heartbeat);
+                self.idle_replies += u64::from(is_sent);
             }
         }
         if is_needed || checks_role {
@@ -176,7 +188,12 @@ impl Monitor {
             witnesses.extend(connected.choose(rng).or_else(|| others().choose(rng)));
         }
         for witness in &witnesses {
-            let is_sent = self.detector.probe(witness, witness.mux(None), self.key.as_deref());
+            let is_sent = self.detector.probe(
+                witness,
+                witness.mux(None),
+                self.key.as_deref(),
+                Probe::Witness,
+            );
             self.detector.core.counters.probes.add(is_sent.into());
         }
         !witnesses.is_empty()
@@ -194,7 +211,13 @@ impl Monitor {
 impl Detector {
     /// Asks `node` who owns `key`, or without a key for its role, and handles the reply in the
     /// background. Returns `false` if `mux` is suspect or still awaits the reply to another probe.
-    fn probe(self: &Arc<Self>, node: &Arc<NodeHandle>, mux: &Arc<Mux>, key: Option<&str>) -> bool {
+    fn probe(
+        self: &Arc<Self>,
+        node: &Arc<NodeHandle>,
+        mux: &Arc<Mux>,
+        key: Option<&str>,
+        kind: Probe,
+    ) -> bool {
         let permit = mux.probe_permit.clone().try_acquire_owned();
         let Some(permit) = permit.ok().filter(|_| !mux.is_suspect()) else { return false };
         let slot = key.map(|key| Slot::of(key.as_bytes()));
@@ -202,12 +225,20 @@ impl Detector {
         // Unlike other reads, `MEMORY USAGE` does not count as a miss in the server's statistics.
         let mut body = Body::new(if key.is_some() { &known::MEMORY_USAGE } else { &known::HELLO });
         body.push(key.unwrap_or("3").as_bytes());
-        let deadline = Instant::now() + self.core.config.unresponsive_after;
-        let Ok(reply) = mux.submit(&body, SendOptions::new(deadline)) else { return false };
+        let mut bodies = vec![body];
+        if kind == Probe::Heartbeat && slot.is_some() && key.is_none() {
+            // The role does not show whether the node still belongs to its cluster.
+            bodies.push(Body::new(&known::CLUSTER_INFO));
+        }
+        // The probe outlasts `unresponsive_after`, so that the silence lasts for several checks.
+        let patience = self.core.config.unresponsive_after;
+        let deadline = Instant::now() + patience + patience / HEARTBEATS;
+        let pending = mux.submit_many(bodies.iter(), SendOptions::new(deadline));
         let (detector, node) = (self.clone(), Arc::downgrade(node));
         self.core.lifecycle.spawn(async move {
-            if let (Ok(Ok(reply)), Some(node)) = (reply.await, node.upgrade()) {
-                detector.handle_reply(&node, slot, &reply);
+            if let ((replies, None), Some(node)) = (pending.replies().await, node.upgrade()) {
+                let refusal = replies.get(1).and_then(refusal_from_info);
+                detector.handle_reply(&node, slot, refusal.as_ref().unwrap_or(&replies[0]));
             }
             drop(permit);
         });
@@ -220,11 +251,17 @@ impl Detector {
             return hello.iter().for_each(|hello| node.info.report_role(hello));
         };
         let view = self.core.view.load_full();
-        let Some(expected) = view.snapshot.primary_of(slot) else { return };
-        let expected = &view.handles[expected];
+        let Some(shard) = view.snapshot.shard_of(slot) else { return };
+        let expected = &view.handles[shard.primary];
+        let is_primary = expected.addr() == node.addr();
+        let is_replica = shard.replicas.iter().any(|at| view.handles[*at].addr() == node.addr());
         let owner = match reply {
-            Value::Error(error) if error.is_slot_not_served() => return self.handle_removal(node),
+            Value::Error(error) if error.is_slot_not_served() => match is_primary || is_replica {
+                true => return self.set_standing(node, Standing::Removed),
+                false => None,
+            },
             Value::Error(error) => match error.code() {
+                "CLUSTERDOWN" if is_primary => return self.set_standing(node, Standing::Down),
                 "MOVED" => error.redirection(node.addr()).map(|(_, owner)| owner),
                 "ASK" => Some(node.addr().clone()),
                 "NOPERM" | "ERR" => return self.is_key_probe_denied.store(true, Ordering::Relaxed),
@@ -235,7 +272,7 @@ impl Detector {
             }
             _ => Some(node.addr().clone()),
         };
-        node.info.health.set_removed(false);
+        self.set_standing(node, Standing::Serving);
         // Only a replica's own claim promotes it, because a third node may be out of date.
         let is_known = owner.as_ref() == Some(expected.addr())
             || (owner.as_ref() == Some(node.addr())
@@ -246,15 +283,29 @@ impl Detector {
         }
     }
 
-    /// Handles a node that knows no owner, as after `CLUSTER RESET`. Its subscribers and the cache
-    /// would wait for messages that it no longer receives.
-    fn handle_removal(&self, node: &NodeHandle) {
-        if !node.info.health.set_removed(true) {
+    /// Records a change of standing. The cache and the subscribers of a removed node would wait for
+    /// messages that it no longer receives.
+    fn set_standing(&self, node: &NodeHandle, standing: Standing) {
+        if !node.info.health.set_standing(standing) {
+            return;
+        }
+        node.info.health.wake();
+        if matches!(standing, Standing::Removed) {
             let grace = self.core.config.unresponsive_after;
             node.revoke(grace, |it| matches!(it.usage, Usage::Subscription | Usage::Tracking));
-            node.info.health.wake();
         }
     }
+}
+
+/// Returns the error with which a node that reports this `CLUSTER INFO` would answer a key.
+fn refusal_from_info(info: &Value) -> Option<Value> {
+    let causes = [
+        ("cluster_slots_assigned:0", "CLUSTERDOWN Hash slot not served"),
+        ("cluster_state:fail", "CLUSTERDOWN The cluster is down"),
+    ];
+    let info = info.as_str()?;
+    let (_, error) = causes.iter().find(|(cause, _)| info.lines().any(|line| line == *cause))?;
+    Some(Value::Error(ServerError::new(error.as_bytes())))
 }
 
 /// Looks for the primary of a standalone deployment with new connections: behind the node's own

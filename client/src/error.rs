@@ -85,6 +85,13 @@ impl ServerError {
         Some((slot, NodeAddr::from_redirect(fields.next()?, origin)?))
     }
 
+    pub(crate) fn is_temporary(&self) -> bool {
+        matches!(
+            self.code(),
+            "TRYAGAIN" | "LOADING" | "CLUSTERDOWN" | "MASTERDOWN" | "BUSY" | "READONLY"
+        )
+    }
+
     /// Returns `true` if the node knows no owner of the slot, for example because it has been
     /// removed from the cluster.
     pub(crate) fn is_slot_not_served(&self) -> bool {
@@ -174,8 +181,8 @@ pub enum Error {
         /// Why the confirmation is missing.
         cause: Arc<str>,
     },
-    /// The node's request queue or pool of dedicated connections stayed full until the timeout. The
-    /// command was not sent.
+    /// The node's request queue or pool of dedicated connections stayed full for 80% of the
+    /// timeout, or too many bytes are waiting for it. The command was not sent.
     #[error(
         "too many pending requests for {node}: reduce concurrency or raise the builder's limits"
     )]
@@ -293,10 +300,7 @@ impl Error {
     /// ```
     pub fn is_retryable(&self) -> bool {
         match self {
-            Error::Server(error) => matches!(
-                error.code(),
-                "TRYAGAIN" | "LOADING" | "CLUSTERDOWN" | "MASTERDOWN" | "BUSY" | "READONLY"
-            ),
+            Error::Server(error) => error.is_temporary(),
             Error::Timeout { .. }
             | Error::MaybeExecuted { .. }
             | Error::Unavailable { .. }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use sha1::{Digest, Sha1};
 use tokio::time::Instant;
 
+use crate::builder::FOREVER;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::observe::OperationHandle;
@@ -150,7 +151,7 @@ impl<'a, T> ScriptCall<'a, T> {
 
     /// Sets the timeout for this call. See [`Command::timeout`].
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = Some(timeout);
+        self.timeout = Some(timeout.min(FOREVER));
         self
     }
 

@@ -57,8 +57,7 @@ counters! {
     disconnects,
     /// Replies that were discarded because the caller had timed out or dropped the future.
     orphans,
-    /// Commands that timed out while they waited for room in a connection's queue, or for a
-    /// dedicated connection.
+    /// Commands that found no room in a connection's queue, or no dedicated connection, in time.
     overloaded,
     /// Requests that timed out after they were handed to a connection for writing. A transaction
     /// counts once, and a batch once per connection. Requests that time out earlier, such as while

@@ -357,7 +357,7 @@ impl View {
         } else if snapshot.kind() == Kind::Standalone {
             handles.iter().for_each(|handle| handle.info.set_movable());
             if config.seeds.fixed.len() > 1 {
-                // The seeds are a primary and its replicas, and any of them may have answered first.
+                // The seeds are a primary and its replicas, and any one may have answered first.
                 handles.iter().for_each(|handle| handle.info.health.expect_primary());
             }
         }
@@ -402,7 +402,12 @@ impl View {
         };
         let rotated = primaries[start..].iter().chain(&primaries[..start]);
         let pick = rotated.clone().find(|at| !self.handles[**at].is_suspect());
-        Ok(self.handles[*pick.unwrap_or(&primaries[start])].clone())
+        let node = &self.handles[*pick.unwrap_or(&primaries[start])];
+        if channel.is_some() {
+            // A node that has left the cluster accepts `PUBLISH`, but reaches no subscriber.
+            node.info.health.request_heartbeat();
+        }
+        Ok(node.clone())
     }
 
     /// Returns all primaries, and also the replicas if `include_replicas` is set.

@@ -257,7 +257,7 @@ impl Watch<'_> {
                     // `EXEC` clears the watch, so the connection can be reused.
                     self.connection.is_reusable = true;
                     waits.record(&self.endpoint.node, wait_outcome);
-                    results.extend(waits.into_results());
+                    waits.append_to(&mut results);
                     return Ok(Replies::new(results));
                 }
                 ExecResult::Aborted => {

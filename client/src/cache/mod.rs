@@ -28,6 +28,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::builder::FOREVER;
 use crate::client::Client;
 use crate::error::Result;
 use crate::node::{Mux, SendOptions};
@@ -41,8 +42,6 @@ use crate::view::{Core, Routed};
 
 /// The approximate memory overhead of an entry.
 const ENTRY_OVERHEAD_BYTES: usize = 200;
-/// Keeps the time of expiry in range.
-const LIFETIME_MAX: Duration = Duration::from_secs(u32::MAX as u64);
 
 #[derive(Debug)]
 struct Entry {
@@ -408,7 +407,7 @@ impl Cached<'_> {
             Ok(value) if !matches!(value, Value::Error(_)) => {
                 let fields = cache.field_lifetime(&connection, &request, &value, deadline).await;
                 let keys = values[1..].iter().map(expiry::key_lifetime);
-                let lifetime = keys.fold(self.ttl.min(fields).min(LIFETIME_MAX), Duration::min);
+                let lifetime = keys.fold(self.ttl.min(fields).min(FOREVER), Duration::min);
                 let is_tracked = !matches!(values[0], Value::Error(_));
                 if is_tracked && !lifetime.is_zero() {
                     cache.finish_fill(guard.token, frame, &value, options.queued_at + lifetime);

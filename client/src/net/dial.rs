@@ -29,19 +29,21 @@ pub(crate) struct ConnectOptions {
 }
 
 /// What is known about the server process at the other end of a connection.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ServerId {
     run_id: Option<Box<str>>,
     peer: Option<SocketAddr>,
+    /// All addresses that the host name had.
+    resolved: Vec<SocketAddr>,
 }
 
 impl ServerId {
-    /// Returns whether `other` is another server, or `None` if that is unknown, as behind a proxy
-    /// for a user who may not send `INFO`.
-    pub(crate) fn differs_from(&self, other: &Self) -> Option<bool> {
-        match (&self.run_id, &other.run_id) {
+    /// Returns whether a `newer` connection has reached another server, or `None` if that is
+    /// unknown, as behind a proxy for a user who may not send `INFO`.
+    pub(crate) fn differs_from(&self, newer: &Self) -> Option<bool> {
+        match (&self.run_id, &newer.run_id) {
             (Some(one), Some(other)) => Some(one != other),
-            _ => (self.peer != other.peer).then_some(true),
+            _ => (!newer.resolved.contains(&self.peer?)).then_some(true),
         }
     }
 }
@@ -77,38 +79,42 @@ pub(crate) async fn dial(
     options: ConnectOptions,
 ) -> Result<Connection, NodeError> {
     let attempt = ConnectAttempt::start(addr, config);
-    let mut stream = open_stream(addr, config).await?;
+    let (mut stream, server) = open_stream(addr, config).await?;
     let mut reader = ReplyReader::new();
     let (hello, run_id) = handshake(&mut stream, &mut reader, config, options).await?;
     if options.requires_primary && hello.is_replica {
         return Err("the server is a replica".into());
     }
-    let server = ServerId { run_id, peer: stream.peer_addr() };
+    let server = ServerId { run_id, ..server };
     Ok(Connection { stream, reader, hello, server, metrics_guard: attempt.succeed() })
 }
 
-async fn open_stream(addr: &NodeAddr, config: &Config) -> Result<Stream, NodeError> {
+async fn open_stream(addr: &NodeAddr, config: &Config) -> Result<(Stream, ServerId), NodeError> {
     if let Some(path) = addr.unix_path() {
         #[cfg(unix)]
-        return Ok(Stream::Unix(tokio::net::UnixStream::connect(path).await?));
+        return Ok((
+            Stream::Unix(tokio::net::UnixStream::connect(path).await?),
+            ServerId::default(),
+        ));
         #[cfg(not(unix))]
         return Err(NodeError::refused("Unix sockets are not supported on this platform"));
     }
-    let stream = connect_tcp(addr, config).await?;
+    let (stream, resolved) = config.seeds.resolver.connect(addr).await?;
+    let server = ServerId { run_id: None, peer: stream.peer_addr().ok(), resolved };
+    set_options(&stream)?;
     #[cfg(feature = "tls")]
     if let Some(tls) = &config.tls {
-        return Ok(Stream::Tls(Box::new(tls.connect(addr.host(), stream).await?)));
+        return Ok((Stream::Tls(Box::new(tls.connect(addr.host(), stream).await?)), server));
     }
-    Ok(Stream::Tcp(stream))
+    Ok((Stream::Tcp(stream), server))
 }
 
-async fn connect_tcp(addr: &NodeAddr, config: &Config) -> Result<TcpStream, NodeError> {
-    let stream = config.seeds.resolver.connect(addr).await?;
+fn set_options(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
-    let socket = SockRef::from(&stream);
+    let socket = SockRef::from(stream);
     // Both options are best effort: the connection is usable without them.
     let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
     #[cfg(target_os = "linux")]
     let _ = socket.set_tcp_user_timeout(Some(2 * KEEPALIVE));
-    Ok(stream)
+    Ok(())
 }

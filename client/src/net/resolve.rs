@@ -69,9 +69,12 @@ impl fmt::Debug for SharedResolver {
 
 impl SharedResolver {
     /// Resolves `addr` and tries its addresses in order. The result is not cached, because the
-    /// addresses of a name can change.
-    pub(super) async fn connect(&self, addr: &NodeAddr) -> Result<TcpStream, NodeError> {
+    /// addresses of a name can change. Also returns the addresses.
+    pub(super) async fn connect(
+        &self,
+        addr: &NodeAddr,
+    ) -> Result<(TcpStream, Vec<SocketAddr>), NodeError> {
         let addrs = self.0.resolve(addr.host(), addr.port()).await.map_err(NodeError::refused)?;
-        Ok(TcpStream::connect(&addrs[..]).await?)
+        Ok((TcpStream::connect(&addrs[..]).await?, addrs))
     }
 }

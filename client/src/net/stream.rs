@@ -60,17 +60,6 @@ impl AsyncWrite for Stream {
 }
 
 impl Stream {
-    /// Returns the remote address of a TCP connection.
-    pub(super) fn peer_addr(&self) -> Option<std::net::SocketAddr> {
-        match self {
-            Stream::Tcp(stream) => stream.peer_addr().ok(),
-            #[cfg(unix)]
-            Stream::Unix(_) => None,
-            #[cfg(feature = "tls")]
-            Stream::Tls(stream) => stream.get_ref().0.peer_addr().ok(),
-        }
-    }
-
     /// Returns `true` if the stream may buffer written bytes until it is flushed.
     pub(crate) fn needs_flush(&self) -> bool {
         match self {

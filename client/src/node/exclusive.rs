@@ -15,7 +15,8 @@ use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::{FailureReason, Lease, MultiOutcome, NodeInfo, NodeShared, RequestFailure, Usage};
+use super::queue::admission_deadline;
+use super::{FailureReason, Grant, MultiOutcome, NodeInfo, NodeShared, RequestFailure, Usage};
 use crate::addr::NodeAddr;
 use crate::credentials::Credentials;
 use crate::net::{ConnectOptions, Connection};
@@ -27,6 +28,10 @@ use crate::value::Value;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Commands are encoded and written in pieces of about this size.
 const WRITE_BYTES: usize = 64 << 10;
+
+/// The number of connections for each [`Purpose`]. An idle worker keeps its connection, so workers
+/// cannot take turns.
+const DEFAULT_LIMITS: [usize; 3] = [1024, 64, 64];
 
 /// Why a connection is needed. Each purpose has its own limit, so that idle workers or a stopped
 /// replica cannot starve the others.
@@ -52,7 +57,7 @@ pub(crate) struct Pool {
 #[derive(Debug)]
 struct Pooled {
     connection: Connection,
-    lease: Arc<Lease>,
+    grant: Arc<Grant>,
     /// The credentials that the connection authenticated with.
     credentials: Option<Credentials>,
 }
@@ -70,21 +75,27 @@ pub(crate) struct ExclusiveConnection {
 
 impl Pool {
     pub(super) fn new(addr: NodeAddr, shared: Arc<NodeShared>, node_info: Arc<NodeInfo>) -> Self {
-        let limit = shared.config.exclusive_connections_max.min(Semaphore::MAX_PERMITS);
-        let permits = std::array::from_fn(|_| Arc::new(Semaphore::new(limit)));
+        let permits = DEFAULT_LIMITS.map(|default| {
+            let limit = shared.config.exclusive_connections_max.unwrap_or(default);
+            Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)))
+        });
         Self { addr, shared, node_info, idle: Mutex::default(), permits, rerouted: Notify::new() }
     }
 
     /// Returns an idle connection or opens a new one. At the limit, waits for a connection in FIFO
-    /// order, and fails with `Overloaded` at `deadline`.
+    /// order, and fails with `Overloaded` shortly before `deadline`.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         purpose: Purpose,
         deadline: Instant,
     ) -> Result<ExclusiveConnection, RequestFailure> {
+        // This also covers a caller that always gives up before the attempt to connect fails.
+        self.node_info.health.request_heartbeat();
         let acquire = async {
             let permit = self.permits[purpose as usize].clone().acquire_owned();
-            let Ok(Ok(_permit)) = timeout_at(deadline, permit).await else {
+            let Ok(Ok(_permit)) =
+                timeout_at(admission_deadline(Instant::now(), deadline), permit).await
+            else {
                 self.shared.counters.overloaded.add(1);
                 return Err(FailureReason::Overloaded);
             };
@@ -124,16 +135,11 @@ impl Pool {
         let connect = self.node_info.connect(&self.addr, config, options, Usage::Dedicated);
         let result = timeout_at(deadline, connect).await;
         if !matches!(result, Ok(Ok(_))) {
-            self.report_failure();
+            self.shared.connection_failed();
         }
         let result = result.map_err(|_| FailureReason::Timeout)?;
-        let (connection, lease) = result.map_err(FailureReason::Unavailable)?;
-        Ok(Pooled { connection, lease, credentials })
-    }
-
-    fn report_failure(&self) {
-        self.shared.connection_failed();
-        self.node_info.health.report_failure();
+        let (connection, grant) = result.map_err(FailureReason::Unavailable)?;
+        Ok(Pooled { connection, grant, credentials })
     }
 
     fn take_idle(&self) -> Option<Pooled> {
@@ -149,7 +155,7 @@ impl Pool {
     fn is_usable(&self, pooled: &mut Pooled, idle_since: Instant) -> bool {
         pooled.credentials == *self.shared.config.current_credentials.borrow()
             && idle_since.elapsed() < IDLE_TIMEOUT
-            && !pooled.lease.is_revoked()
+            && !pooled.grant.is_revoked()
             && is_open_and_idle(&mut pooled.connection)
     }
 
@@ -190,7 +196,7 @@ impl ExclusiveConnection {
         let Some(mut pooled) = self.pooled.take() else {
             return unsent(FailureReason::Unavailable("the connection was lost".into()));
         };
-        if pooled.lease.is_expired() {
+        if pooled.grant.is_expired() {
             return unsent(FailureReason::Rerouted);
         }
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
@@ -198,7 +204,7 @@ impl ExclusiveConnection {
         }
         let reason = tokio::select! {
             biased;
-            () = pooled.lease.expired() => Some(FailureReason::Rerouted),
+            () = pooled.grant.expired() => Some(FailureReason::Rerouted),
             result = exchange(&mut pooled.connection, bodies, &mut replies) => {
                 result.err().map(FailureReason::Disconnected)
             }
@@ -209,7 +215,7 @@ impl ExclusiveConnection {
         };
         match reason {
             None => self.pooled = Some(pooled),
-            Some(FailureReason::Disconnected(_)) => self.pool.report_failure(),
+            Some(FailureReason::Disconnected(_)) => self.pool.shared.connection_failed(),
             Some(_) => {}
         }
         (replies, reason.map(|reason| RequestFailure { sent: true, reason }))

@@ -1,9 +1,9 @@
 //! What the connections of a node tell the failure detector, and how it withdraws them from use.
 //!
-//! Every connection to a data node holds a [`Lease`]. When the node is replaced, its leases are
+//! Every connection to a data node holds a [`Grant`]. When the node is replaced, its grants are
 //! revoked. This module does not know about the topology; see `crate::detector`.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -17,18 +17,28 @@ use crate::net::ServerId;
 /// The open connections of a node, and the observations that await the failure detector.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
-    leases: Mutex<Vec<Weak<Lease>>>,
+    grants: Mutex<Vec<Weak<Grant>>>,
     changed: Notify,
     needs_heartbeat: AtomicBool,
     /// Whether the address has led to a primary, or has received a write.
     expects_primary: AtomicBool,
     is_demoted: AtomicBool,
-    is_removed: AtomicBool,
+    standing: AtomicU8,
+}
+
+/// What a cluster node says about its own slots.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Standing {
+    Serving,
+    /// The cluster is down, or the node is cut off from it.
+    Down,
+    /// The node knows no owner, as after `CLUSTER RESET`.
+    Removed,
 }
 
 /// The permission to use one connection.
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub(crate) struct Grant {
     pub(crate) usage: Usage,
     pub(crate) server: ServerId,
     revoked: Latch,
@@ -46,37 +56,42 @@ pub(crate) enum Usage {
     Subscription,
 }
 
+impl Usage {
+    pub(super) fn is_exclusive(self) -> bool {
+        matches!(self, Self::Dedicated | Self::Subscription)
+    }
+}
+
 impl Health {
     /// Registers a new connection.
-    pub(super) fn lease(&self, usage: Usage, server: ServerId) -> Arc<Lease> {
+    pub(super) fn grant(&self, usage: Usage, server: ServerId) -> Arc<Grant> {
         let (revoked, expires_at) = Default::default();
-        let lease = Arc::new(Lease { usage, server, revoked, expires_at });
-        let mut leases = self.leases.lock();
-        leases.retain(|lease| lease.strong_count() > 0);
-        leases.push(Arc::downgrade(&lease));
+        let grant = Arc::new(Grant { usage, server, revoked, expires_at });
+        let mut grants = self.grants.lock();
+        grants.retain(|grant| grant.strong_count() > 0);
+        grants.push(Arc::downgrade(&grant));
         self.wake();
-        lease
+        grant
     }
 
-    /// Revokes the selected leases. Their commands in flight get `grace` to finish.
-    pub(super) fn revoke(&self, grace: Duration, is_selected: impl Fn(&Lease) -> bool) {
-        let leases = self.leases.lock();
-        for lease in leases.iter().filter_map(Weak::upgrade).filter(|lease| is_selected(lease)) {
-            lease.expires_at.get_or_init(|| Instant::now() + grace);
-            lease.revoked.set();
+    /// Revokes the selected grants. Their commands in flight get `grace` to finish.
+    pub(super) fn revoke(&self, grace: Duration, is_selected: impl Fn(&Grant) -> bool) {
+        let grants = self.grants.lock();
+        for grant in grants.iter().filter_map(Weak::upgrade).filter(|grant| is_selected(grant)) {
+            grant.expires_at.get_or_init(|| Instant::now() + grace);
+            grant.revoked.set();
         }
     }
 
     /// Returns `true` if there is a connection on which silence is normal, so that only a heartbeat
     /// can reveal a failure.
     pub(crate) fn has_listeners(&self) -> bool {
-        self.leases.lock().iter().filter_map(Weak::upgrade).any(|it| it.usage != Usage::Shared)
+        self.grants.lock().iter().filter_map(Weak::upgrade).any(|it| it.usage != Usage::Shared)
     }
 
     /// Returns `true` if there is a dedicated connection or a subscription.
     pub(crate) fn is_held(&self) -> bool {
-        let is_held = |it: Arc<Lease>| matches!(it.usage, Usage::Dedicated | Usage::Subscription);
-        self.leases.lock().iter().filter_map(Weak::upgrade).any(is_held)
+        self.grants.lock().iter().filter_map(Weak::upgrade).any(|it| it.usage.is_exclusive())
     }
 
     /// Makes the failure detector examine the node.
@@ -88,14 +103,20 @@ impl Health {
         self.changed.notified().await;
     }
 
-    /// Requests a heartbeat, because a connection failed or the node refused its own slot.
-    pub(crate) fn report_failure(&self) {
-        self.needs_heartbeat.store(true, Ordering::Release);
-        self.wake();
+    /// Requests one heartbeat, after an event that the shared connection would not reveal.
+    pub(crate) fn request_heartbeat(&self) {
+        if !self.needs_heartbeat() {
+            self.needs_heartbeat.store(true, Ordering::Release);
+            self.wake();
+        }
     }
 
-    pub(crate) fn take_failure(&self) -> bool {
-        self.needs_heartbeat.swap(false, Ordering::AcqRel)
+    pub(crate) fn needs_heartbeat(&self) -> bool {
+        self.needs_heartbeat.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn clear_heartbeat_request(&self) {
+        self.needs_heartbeat.store(false, Ordering::Release);
     }
 
     pub(crate) fn expect_primary(&self) {
@@ -122,17 +143,17 @@ impl Health {
         self.is_demoted.swap(false, Ordering::AcqRel)
     }
 
-    /// Records whether the node has left its cluster. Returns the previous value.
-    pub(crate) fn set_removed(&self, is_removed: bool) -> bool {
-        self.is_removed.swap(is_removed, Ordering::AcqRel)
+    /// Returns `true` if the standing has changed.
+    pub(crate) fn set_standing(&self, standing: Standing) -> bool {
+        self.standing.swap(standing as u8, Ordering::AcqRel) != standing as u8
     }
 
-    pub(crate) fn is_removed(&self) -> bool {
-        self.is_removed.load(Ordering::Acquire)
+    pub(crate) fn is_serving(&self) -> bool {
+        self.standing.load(Ordering::Acquire) == Standing::Serving as u8
     }
 }
 
-impl Lease {
+impl Grant {
     /// Returns `true` if the connection must not be used for new work.
     pub(crate) fn is_revoked(&self) -> bool {
         self.expires_at.get().is_some()

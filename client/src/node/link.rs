@@ -5,7 +5,7 @@
 //! server cannot deadlock when both send a lot of data.
 //!
 //! A connection that is silent, revoked or full of abandoned requests *drains*: it sends nothing
-//! new, and closes when no caller waits for it any more. Only the expiry of its lease ends a
+//! new, and closes when no caller waits for it any more. Only the expiry of its grant ends a
 //! request before its deadline.
 
 use std::collections::VecDeque;
@@ -23,7 +23,7 @@ use super::backoff::Backoff;
 use super::coalescer::WriteCoalescer;
 use super::mux::{FailureReason, Mux, PendingRequest, RequestFailure};
 use super::queue::State;
-use super::{Lease, Usage, failures};
+use super::{Grant, Usage, failures};
 use crate::net::{Connection, Stream};
 use crate::protocol::{ReplyReader, error_text};
 use crate::value::Value;
@@ -54,16 +54,16 @@ pub(super) async fn serve(mux: Arc<Mux>) {
             with_queue_sweep(&mux, &mut next_sweep_at, last_error.as_ref(), dial).await;
         let cause = match dial_result {
             None => return, // the mux was closed
-            Some(Ok((Connection { stream, reader, hello, server, metrics_guard }, lease))) => {
+            Some(Ok((Connection { stream, reader, server, metrics_guard, .. }, grant))) => {
                 (failures, last_error) = (0, None);
-                if mux.is_suspect() && !hello.is_replica {
-                    // If the address now leads to another primary, that is the successor.
-                    let is_stale = |it: &Lease| it.server.differs_from(&server) == Some(true);
-                    mux.node_info.health.revoke(Duration::ZERO, is_stale);
-                }
+                // Heartbeats no longer reach the server to which the address led before.
+                let grace = mux.shared.config.unresponsive_after * u32::from(!mux.is_suspect());
+                mux.node_info.health.revoke(grace, |it| {
+                    it.usage.is_exclusive() && it.server.differs_from(&server) == Some(true)
+                });
                 mux.mark_connected();
                 let up_since = Instant::now();
-                let mut link = Link::new(&mux, stream, reader, lease);
+                let mut link = Link::new(&mux, stream, reader, grant);
                 let reason = poll_fn(|cx| link.poll(cx)).await;
                 metrics_guard.close();
                 mux.forget_cached();
@@ -134,7 +134,7 @@ async fn with_queue_sweep<T>(
                 }
                 let now = Instant::now();
                 let wait_max = mux.shared.config.unavailable_wait;
-                mux.fail_queued(|request| {
+                mux.sweep(|request| {
                     if request.deadline <= now || request.is_orphan() {
                         return Some(FailureReason::Timeout);
                     }
@@ -151,8 +151,8 @@ struct Link<'m> {
     mux: &'m Mux,
     stream: Stream,
     reader: ReplyReader,
-    lease: Arc<Lease>,
-    /// Why the connection drains, unless its lease is the reason.
+    grant: Arc<Grant>,
+    /// Why the connection drains, unless its grant is the reason.
     stalled: Option<&'static str>,
     /// Whether requests were left in the queue, where no timer covers their deadlines.
     has_backlog: bool,
@@ -173,13 +173,13 @@ struct Link<'m> {
 }
 
 impl<'m> Link<'m> {
-    fn new(mux: &'m Mux, stream: Stream, reader: ReplyReader, lease: Arc<Lease>) -> Self {
+    fn new(mux: &'m Mux, stream: Stream, reader: ReplyReader, grant: Arc<Grant>) -> Self {
         let now = Instant::now();
         Self {
             mux,
             stream,
             reader,
-            lease,
+            grant,
             stalled: None,
             has_backlog: false,
             held_replies: VecDeque::new(),
@@ -230,8 +230,8 @@ impl<'m> Link<'m> {
         if queue.state == State::Closed {
             return Err(self.mux.closed_reason());
         }
-        let is_revoked = self.lease.is_revoked();
-        if is_revoked && (self.inflight.is_empty() || self.lease.is_expired()) {
+        let is_revoked = self.grant.is_revoked();
+        if is_revoked && (self.inflight.is_empty() || self.grant.is_expired()) {
             return Err(FailureReason::Rerouted);
         }
         if !self.out.is_empty() {
@@ -382,7 +382,8 @@ impl<'m> Link<'m> {
     /// Fails requests whose deadline has passed. Resolves if the connection should be closed.
     fn poll_timeouts(&mut self, cx: &mut Context<'_>) -> Poll<FailureReason> {
         loop {
-            if self.has_backlog || !self.out.is_empty() {
+            self.has_backlog |= !self.out.is_empty() || self.needs_flush;
+            if self.has_backlog {
                 self.arm_timer(Instant::now() + TICK);
             }
             if self.timer_at.is_none() || self.timer.as_mut().poll(cx).is_pending() {
@@ -414,7 +415,7 @@ impl<'m> Link<'m> {
             }
         }
         if self.has_backlog {
-            self.mux.fail_queued(|request| {
+            self.mux.sweep(|request| {
                 (request.deadline <= now || request.is_orphan()).then_some(FailureReason::Timeout)
             });
         }

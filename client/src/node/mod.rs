@@ -33,7 +33,7 @@ use crate::topology::hints::{Hint, Hints};
 pub(crate) use backoff::Backoff;
 pub(crate) use budget::RetryBudget;
 pub(crate) use exclusive::{ExclusiveConnection, Pool, Purpose};
-pub(crate) use health::{Health, Lease, Usage};
+pub(crate) use health::{Grant, Health, Standing, Usage};
 pub use mux::CircuitState;
 pub(crate) use mux::{
     FailureReason, MultiOutcome, Mux, Outcome, RequestFailure, SendOptions, last_reply,
@@ -120,7 +120,7 @@ impl NodeInfo {
         config: &Config,
         options: ConnectOptions,
         usage: Usage,
-    ) -> Result<(Connection, Arc<Lease>), Arc<str>> {
+    ) -> Result<(Connection, Arc<Grant>), Arc<str>> {
         let requires_primary = self.requires_primary.load(Ordering::Acquire);
         let options = ConnectOptions { requires_primary, identifies: self.is_movable(), ..options };
         // The box keeps the futures of requests small.
@@ -130,11 +130,11 @@ impl NodeInfo {
         self.availability_zone.lock().clone_from(&hello.availability_zone);
         self.is_tsubame.store(hello.is_tsubame, Ordering::Relaxed);
         self.report_role(hello);
-        let lease = self.health.lease(usage, connection.server.clone());
+        let grant = self.health.grant(usage, connection.server.clone());
         if self.is_retired() {
             self.health.revoke(Duration::ZERO, |_| true);
         }
-        Ok((connection, lease))
+        Ok((connection, grant))
     }
 
     /// Records the role of a standalone server. A cluster node redirects when it is demoted.
@@ -232,7 +232,7 @@ impl NodeHandle {
     }
 
     /// Withdraws the selected connections from use. Their commands in flight get `grace` to finish.
-    pub(crate) fn revoke(&self, grace: Duration, is_selected: impl Fn(&Lease) -> bool) {
+    pub(crate) fn revoke(&self, grace: Duration, is_selected: impl Fn(&Grant) -> bool) {
         self.info.health.revoke(grace, is_selected);
         self.muxes().for_each(|mux| mux.wake());
     }
@@ -258,9 +258,9 @@ impl NodeHandle {
         self.info.is_retired()
     }
 
-    /// Returns `true` if a shared connection is down or silent, or the node has left its cluster.
+    /// Returns `true` if a shared connection is down or silent, or the node refuses its slots.
     pub(crate) fn is_suspect(&self) -> bool {
-        self.muxes().any(|mux| mux.is_suspect()) || self.info.health.is_removed()
+        self.muxes().any(|mux| mux.is_suspect()) || !self.info.health.is_serving()
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) enum FailureReason {
     Disconnected(Arc<str>),
     Unavailable(Arc<str>),
     Protocol(&'static str),
-    /// The request timed out while it waited for capacity.
+    /// There was no capacity in time, or too much is waiting for it.
     Overloaded,
     /// The topology changed, or the node was replaced. The caller should route the request again.
     Rerouted,
@@ -316,8 +316,11 @@ impl Mux {
         };
         if !queue.has_waiting() && queue.has_room(count as usize, self.completed(), config) {
             queue.admit(request, trace, bodies);
-        } else {
+        } else if queue.may_wait() {
             queue.wait(request, trace, bodies.cloned().collect());
+        } else {
+            self.shared.counters.overloaded.add(count.into());
+            return Err(RequestFailure::unsent(FailureReason::Overloaded));
         }
         let waker = queue.waker.take();
         let needs_task = queue.state == State::Idle;
@@ -354,10 +357,9 @@ impl Mux {
         self.successes.load(Ordering::Relaxed)
     }
 
-    /// Fails each queued request for which `reason` returns `Some`. These requests have not been
-    /// sent.
-    pub(super) fn fail_queued(&self, reason: impl Fn(&PendingRequest) -> Option<FailureReason>) {
-        let failed = self.queue.lock().remove_where(reason);
+    /// Fails the queued requests for which `reason` returns `Some`. Call it periodically.
+    pub(super) fn sweep(&self, reason: impl Fn(&PendingRequest) -> Option<FailureReason>) {
+        let failed = self.queue.lock().remove_where(true, reason);
         for (request, failure) in &failed {
             if matches!(failure.reason, FailureReason::Overloaded) {
                 self.shared.counters.overloaded.add(request.command_count.into());
@@ -366,9 +368,15 @@ impl Mux {
         failures::notify(failed, &self.shared.runtime);
     }
 
+    /// Fails all requests that have not been sent.
+    fn fail_queued(&self, reason: &FailureReason) {
+        let failed = self.queue.lock().remove_where(false, |_| Some(reason.clone()));
+        failures::notify(failed, &self.shared.runtime);
+    }
+
     pub(super) fn reroute_waiting(&self) {
         if !self.is_connected() || self.is_silent() {
-            self.fail_queued(|_| Some(FailureReason::Rerouted));
+            self.fail_queued(&FailureReason::Rerouted);
         }
     }
 
@@ -475,7 +483,7 @@ impl Mux {
     pub(super) fn close(&self) {
         self.queue.lock().state = State::Closed;
         self.wake();
-        self.fail_queued(|_| Some(self.closed_reason()));
+        self.fail_queued(&self.closed_reason());
     }
 
     /// Returns why a closed connection does not send a request.

@@ -7,13 +7,30 @@
 use std::collections::VecDeque;
 use std::task::Waker;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
+use tokio::time::Instant;
 
 use super::failures::FailedRequests;
 use super::mux::{FailureReason, PendingRequest, RequestFailure};
 use crate::builder::Config;
 use crate::request::Body;
 use crate::table::known;
+
+/// The average number of waiting requests that a sweep examines. Without this limit, a long queue
+/// for one node would take the time of the others.
+const SWEEP_LEN: usize = 4096;
+/// The limit for the size of the waiting requests. Beyond it, a request fails at once.
+const WAITING_BYTES_MAX: usize = 1 << 30;
+/// That limit if no waiting request has been admitted for [`STALLED_SWEEPS`].
+const STALLED_BYTES_MAX: usize = 64 << 20;
+/// About 500 ms. Counting sweeps excludes the time in which the connection task did not run.
+const STALLED_SWEEPS: usize = 50;
+
+/// Returns when a request stops waiting for capacity. It keeps a fifth of its time for the reply.
+/// Otherwise, under lasting overload, the server would receive only requests that then time out.
+pub(super) fn admission_deadline(now: Instant, deadline: Instant) -> Instant {
+    deadline - (deadline - now) / 5
+}
 
 #[derive(Debug, Default, PartialEq, Eq, Clone, Copy)]
 pub(super) enum State {
@@ -36,16 +53,23 @@ pub(super) struct Queue {
     pub(super) out: BytesMut,
     pub(super) admitted: VecDeque<PendingRequest>,
     waiting: VecDeque<Waiting>,
+    waiting_bytes: usize,
+    /// The number of sweeps since a waiting request was admitted, or the first one began to wait.
+    idle_sweeps: usize,
     /// Set while the connection task is waiting for new requests.
     pub(super) waker: Option<Waker>,
     pub(super) state: State,
     /// The total of all admitted requests, except those that failed in this queue.
     submitted: Load,
+    /// The number of sweeps since the last one that examined all waiting requests.
+    partial_sweeps: usize,
 }
 
 #[derive(Debug)]
 struct Waiting {
+    /// Its deadline is the [`admission_deadline`], and its size includes this entry.
     request: PendingRequest,
+    deadline: Instant,
     trace: Option<Box<str>>,
     bodies: Vec<Body>,
 }
@@ -98,19 +122,44 @@ impl Queue {
         self.admitted.push_back(request);
     }
 
+    pub(super) fn may_wait(&self) -> bool {
+        let is_stalled = self.idle_sweeps >= STALLED_SWEEPS;
+        self.waiting_bytes < if is_stalled { STALLED_BYTES_MAX } else { WAITING_BYTES_MAX }
+    }
+
     #[cold]
-    pub(super) fn wait(&mut self, request: PendingRequest, trace: Option<&str>, bodies: Vec<Body>) {
-        self.waiting.push_back(Waiting { request, trace: trace.map(Box::from), bodies });
+    pub(super) fn wait(
+        &mut self,
+        mut request: PendingRequest,
+        trace: Option<&str>,
+        bodies: Vec<Body>,
+    ) {
+        if self.waiting.is_empty() {
+            self.idle_sweeps = 0;
+        }
+        let sizes = bodies.iter().map(|body| size_of::<Body>() + body.bytes().len());
+        request.bytes = size_of::<Waiting>() + sizes.sum::<usize>();
+        self.waiting_bytes += request.bytes;
+        let deadline = request.deadline;
+        request.deadline = admission_deadline(request.queued_at, deadline);
+        self.waiting.push_back(Waiting { request, deadline, trace: trace.map(Box::from), bodies });
     }
 
     /// Admits waiting requests while there is room. Discards those that have been dropped.
     #[cold]
     pub(super) fn admit_waiting(&mut self, completed: Load, config: &Config) {
-        while let Some(next) = self.waiting.pop_front() {
-            if !self.has_room(next.request.command_count(), completed, config) {
+        let now = Instant::now();
+        while let Some(mut next) = self.waiting.pop_front() {
+            // The next sweep fails a request that has timed out.
+            if next.deadline <= now
+                || !self.has_room(next.request.command_count(), completed, config)
+            {
                 return self.waiting.push_front(next);
             }
+            self.waiting_bytes -= next.request.bytes;
+            self.idle_sweeps = 0;
             if !next.request.is_orphan() {
+                next.request.deadline = next.deadline;
                 self.admit(next.request, next.trace.as_deref(), next.bodies.iter());
             }
         }
@@ -118,9 +167,10 @@ impl Queue {
     }
 
     /// Removes each request for which `reason` returns `Some`. A waiting request that times out
-    /// fails with [`FailureReason::Overloaded`].
+    /// fails with [`FailureReason::Overloaded`]. A sweep may skip requests of a long queue.
     pub(super) fn remove_where(
         &mut self,
+        is_sweep: bool,
         reason: impl Fn(&PendingRequest) -> Option<FailureReason>,
     ) -> FailedRequests {
         let mut failed = FailedRequests::new();
@@ -137,7 +187,7 @@ impl Queue {
                 } else {
                     // Requests usually expire in order, which needs no copy.
                     if to == 0 {
-                        bytes::Buf::advance(&mut self.out, std::mem::take(&mut from));
+                        self.out.advance(std::mem::take(&mut from));
                     } else if from != to {
                         self.out.copy_within(from..from + bytes, to);
                     }
@@ -148,15 +198,26 @@ impl Queue {
             }
             self.out.truncate(to);
         }
-        self.waiting.retain_mut(|Waiting { request, .. }| {
+        let mut keep = |Waiting { request, deadline, .. }: &mut Waiting| {
             let reason = match reason(request) {
                 None => return true,
                 Some(FailureReason::Timeout) => FailureReason::Overloaded,
                 Some(reason) => reason,
             };
+            request.deadline = *deadline;
+            self.waiting_bytes -= request.bytes;
             failed.push_back((request.take(), RequestFailure::unsent(reason)));
             false
-        });
+        };
+        while self.waiting.front_mut().is_some_and(|first| !keep(first)) {
+            self.waiting.pop_front();
+        }
+        self.idle_sweeps += 1;
+        self.partial_sweeps += 1;
+        if !is_sweep || self.partial_sweeps * SWEEP_LEN >= self.waiting.len() {
+            self.partial_sweeps = 0;
+            self.waiting.retain_mut(keep);
+        }
         failed
     }
 }

@@ -66,6 +66,7 @@ fn decode_simple(reply: &[u8]) -> Result<Option<Value>, ProtocolError> {
         b'$' | b'*' if line == b"-1" => Value::Null,
         b'_' => Value::Null,
         b'+' if line == b"OK" => Value::Simple(Bytes::from_static(b"OK")),
+        b'+' if line == b"QUEUED" => Value::Simple(Bytes::from_static(b"QUEUED")),
         b'+' => Value::Simple(Bytes::copy_from_slice(line)),
         b':' => Value::Int(
             std::str::from_utf8(line)

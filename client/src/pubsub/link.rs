@@ -19,7 +19,7 @@ use super::channel::{CHANNELS_MAX, Channel, ChannelKind};
 use crate::builder::Config;
 use crate::error::ServerError;
 use crate::net::{ConnectOptions, Connection};
-use crate::node::{Lease, NodeHandle, Usage};
+use crate::node::{Grant, NodeHandle, Usage};
 use crate::protocol::{error_text, next_value};
 use crate::request::Body;
 use crate::table::{CommandInfo, known};
@@ -44,11 +44,11 @@ pub(super) struct Link {
 }
 
 enum State {
-    Connecting(BoxFuture<'static, Result<Leased, Arc<str>>>),
+    Connecting(BoxFuture<'static, Result<Granted, Arc<str>>>),
     Open { connection: Box<Connection>, revoked: BoxFuture<'static, ()> },
 }
 
-type Leased = (Connection, Arc<Lease>);
+type Granted = (Connection, Arc<Grant>);
 
 enum Command {
     Subscribe(Channel, RequestId),
@@ -73,7 +73,8 @@ impl Link {
     pub(super) fn new(node: Arc<NodeHandle>, config: &Arc<Config>) -> Self {
         let connecting = {
             let (node, config, options) = (node.clone(), config.clone(), ConnectOptions::default());
-            async move { node.info.connect(node.addr(), &config, options, Usage::Subscription).await }
+            let usage = Usage::Subscription;
+            async move { node.info.connect(node.addr(), &config, options, usage).await }
         };
         Self {
             node,
@@ -148,8 +149,8 @@ impl Link {
         let Connection { stream, reader, .. } = match &mut self.state {
             State::Open { connection, .. } => &mut **connection,
             State::Connecting(connecting) => {
-                let (connection, lease) = ready!(connecting.as_mut().poll(cx))?;
-                let revoked = Box::pin(async move { lease.revoked().await });
+                let (connection, grant) = ready!(connecting.as_mut().poll(cx))?;
+                let revoked = Box::pin(async move { grant.revoked().await });
                 self.state = State::Open { connection: Box::new(connection), revoked };
                 self.active_at = Instant::now();
                 self.timer.set(sleep(self.idle_timeout));

@@ -350,7 +350,7 @@ impl SubscriptionTask {
             self.core.hints.raise(Hint::Sentinel);
         }
         let Some(link) = self.link_to(node).and_then(|it| self.links.remove(it)) else { return };
-        link.node.info.health.report_failure();
+        link.node.info.health.request_heartbeat();
         link.channels.iter().for_each(|channel| self.fail(channel, reason));
     }
 
@@ -420,7 +420,7 @@ impl SubscriptionTask {
         }
         if let Some(index) = self.link_to(node).filter(|_| error.is_slot_not_served()) {
             self.core.hints.raise(Hint::Uncovered);
-            self.links[index].node.info.health.report_failure();
+            self.links[index].node.info.health.request_heartbeat();
         }
         // A committed channel reports a gap and keeps trying, even if it is refused.
         self.fail(channel, &error_text(&error));

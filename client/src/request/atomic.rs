@@ -6,12 +6,14 @@
 
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::batch::{Replies, Ticket};
 use super::retry::{Action, RetryState, classify};
 use super::wait::{Waits, split_outcome};
 use super::{Body, Command, KeySlot, Request};
+use crate::builder::FOREVER;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::node::{Purpose, SendOptions};
@@ -107,7 +109,7 @@ impl<'c> Atomic<'c> {
     /// # Ok(()) });
     /// ```
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = Some(timeout);
+        self.timeout = Some(timeout.min(FOREVER));
         self
     }
 
@@ -238,8 +240,7 @@ async fn execute(
     deadline: Instant,
     operation: &OperationHandle,
 ) -> Result<Vec<Result<Value>>> {
-    let (asking, multi, exec) =
-        (Body::new(&known::ASKING), Body::new(&known::MULTI), Body::new(&known::EXEC));
+    let (multi, exec) = (Body::new(&known::MULTI), Body::new(&known::EXEC));
     let mut retry_state = RetryState::new(core, deadline);
     let channel = requests.iter().find_map(Request::channel);
     let route = || match slot {
@@ -255,21 +256,22 @@ async fn execute(
     };
     loop {
         // The server keeps the `ASKING` flag until `EXEC`.
-        let mut bodies: Vec<&Body> = std::iter::once(&asking)
-            .filter(|_| is_asking)
-            .chain([&multi])
-            .chain(requests.iter().map(|request| &request.body))
-            .chain([&exec])
-            .collect();
+        let asking = is_asking.then(|| Body::new(&known::ASKING));
+        let mut bodies = SmallVec::<[&Body; 16]>::new();
+        bodies.extend(&asking);
+        bodies.push(&multi);
+        bodies.extend(requests.iter().map(|request| &request.body));
+        bodies.push(&exec);
         let count = bodies.len();
         operation.record_node(endpoint.node.addr());
         let outcome = if waits.is_empty() {
             let options = SendOptions::new(deadline).with_operation(operation);
-            endpoint.mux(mux_slot).submit_many(bodies.into_iter(), options).replies().await
+            endpoint.mux(mux_slot).submit_many(bodies.iter().copied(), options).replies().await
         } else {
             bodies.extend(waits.bodies());
             Box::pin(endpoint.node.pool.call(Purpose::Wait, &bodies, deadline)).await
         };
+        drop(bodies);
         requests.iter().for_each(|request| core.forget_written(request));
         let ((mut values, failure), wait_outcome) = split_outcome(outcome, count);
         let (outcome, failed_command) = match failure {
@@ -282,7 +284,7 @@ async fn execute(
                 match read(values, requests.len()) {
                     ExecResult::Executed(mut results) => {
                         waits.record(&endpoint.node, wait_outcome);
-                        results.extend(waits.into_results());
+                        waits.append_to(&mut results);
                         return Ok(results);
                     }
                     ExecResult::Aborted => return Err(Error::Aborted),

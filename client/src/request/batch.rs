@@ -4,6 +4,7 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use super::{Command, Request, pipeline};
+use crate::builder::FOREVER;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::value::{FromReply, Value};
@@ -124,7 +125,7 @@ impl<'c> Batch<'c> {
     /// # Ok(()) });
     /// ```
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = Some(timeout);
+        self.timeout = Some(timeout.min(FOREVER));
         self
     }
 

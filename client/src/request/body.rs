@@ -43,8 +43,7 @@ pub(crate) struct Body {
 
 impl Body {
     pub(crate) fn new(info: &CommandInfo) -> Self {
-        let mut bytes = SmallVec::new();
-        bytes.extend_from_slice(info.encoded);
+        let bytes = SmallVec::from_slice(info.encoded);
         Self { bytes, shared: None, argc: u32::from(info.words), slot: KeySlot::None }
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::{Pending, Request};
 use crate::addr::NodeAddr;
 use crate::blocking::Blocking;
+use crate::builder::FOREVER;
 use crate::client::Client;
 use crate::error::Result;
 use crate::replicas::ReadFrom;
@@ -123,7 +124,7 @@ impl<T, K, E> Command<T, K, E> {
     /// # Ok(()) });
     /// ```
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.request.timeout = Some(timeout);
+        self.request.timeout = Some(timeout.min(FOREVER));
         self
     }
 

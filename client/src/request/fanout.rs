@@ -102,33 +102,33 @@ pub(crate) async fn send_to_nodes(
 /// A command of a batch that is executed as one part per slot or per node.
 pub(super) struct Divided {
     request: Request,
-    /// For each part, the positions of its keys among the keys of `request`.
-    positions: Vec<Vec<usize>>,
+    positions: Vec<Positions>,
 }
+
+/// The positions of the keys of a part among the keys of its command.
+type Positions = smallvec::SmallVec<[usize; 2]>;
 
 impl Divided {
     /// Appends the parts of `request` to `parts`. If it needs no division or allows none, appends
     /// the request itself and returns `None`.
     pub(super) fn new(core: &Core, mut request: Request, parts: &mut Vec<Request>) -> Option<Self> {
         let is_candidate = request.slot().is_none() && request.route.is_none();
-        let divided = match is_candidate.then(|| core.route(&request.query())) {
-            Some(Ok(Routed::Split)) => split_by_slot(&request),
-            Some(Ok(Routed::FanOut)) => copy_for_nodes(core, &request),
+        let positions = match is_candidate.then(|| core.route(&request.query())) {
+            Some(Ok(Routed::Split)) => split_by_slot(&request, parts),
+            Some(Ok(Routed::FanOut)) => copy_for_nodes(core, &request, parts),
             _ => None,
         };
-        let Some(divided) = divided else {
+        let Some(positions) = positions else {
             parts.push(request);
             return None;
         };
-        let (new_parts, positions): (Vec<_>, _) = divided.into_iter().unzip();
-        parts.extend(new_parts);
         Some(Self { request, positions })
     }
 
     /// Takes the results of the parts from `results` and merges them, in key order.
     pub(super) fn merge(self, results: impl Iterator<Item = Result<Value>>) -> Result<Value> {
         let results = results.take(self.positions.len()).collect();
-        let keys = self.positions.iter().map(Vec::len).sum();
+        let keys = self.positions.iter().map(Positions::len).sum();
         if keys == 0 || self.request.info.is_some_and(|it| it.response != ResponsePolicy::Default) {
             return merge_replies(&self.request, results);
         }
@@ -143,39 +143,47 @@ impl Divided {
     }
 }
 
-/// Returns a copy of `request` for each of its nodes. A command that reads or writes data has none,
+/// Appends a copy of `request` for each of its nodes. A command that reads or writes data has none,
 /// because a redirection would reorder it with the other commands of its batch.
-fn copy_for_nodes(core: &Core, request: &Request) -> Option<Vec<(Request, Vec<usize>)>> {
+fn copy_for_nodes(
+    core: &Core,
+    request: &Request,
+    parts: &mut Vec<Request>,
+) -> Option<Vec<Positions>> {
     request.info.filter(|info| !info.flags.has(Flags::READONLY.or(Flags::WRITE)))?;
     let copy = |node: Arc<NodeHandle>| {
-        (Request { route: Some(Route::Node(node.addr().clone())), ..request.clone() }, Vec::new())
+        parts.push(Request { route: Some(Route::Node(node.addr().clone())), ..request.clone() });
+        Positions::new()
     };
     Some(broadcast_nodes(core, request).into_iter().map(copy).collect())
 }
 
-/// Returns one command per slot, each with the positions of its keys.
-fn split_by_slot(request: &Request) -> Option<Vec<(Request, Vec<usize>)>> {
+/// Appends one command per slot.
+fn split_by_slot(request: &Request, parts: &mut Vec<Request>) -> Option<Vec<Positions>> {
     let info = request.info?;
     let KeySpec::Range { first, last: -1, step } = info.keys else { return None };
     if info.response == ResponsePolicy::AllSucceeded && !request.non_atomic {
         return None;
     }
     let args: Vec<&[u8]> = request.body.args().skip(usize::from(first)).collect();
-    let mut parts: BTreeMap<Slot, (Request, Vec<usize>)> = BTreeMap::new();
+    let (start, mut by_slot, mut positions) = (parts.len(), BTreeMap::new(), Vec::new());
     for (position, key_args) in args.chunks(usize::from(step.max(1))).enumerate() {
-        let (part, positions) = parts.entry(Slot::of(key_args[0])).or_insert_with(|| {
+        let index = *by_slot.entry(Slot::of(key_args[0])).or_insert_with(|| {
             let mut part = Request::new(info);
             part.idempotent = request.idempotent;
             part.read_from = request.read_from.clone();
             part.no_retry = request.no_retry;
             part.operation = request.operation.clone();
-            (part, Vec::new())
+            parts.push(part);
+            positions.push(Positions::new());
+            positions.len() - 1
         });
+        let part = &mut parts[start + index];
         part.key(key_args[0]);
         key_args[1..].iter().for_each(|arg| part.arg(*arg));
-        positions.push(position);
+        positions[index].push(position);
     }
-    Some(parts.into_values().collect())
+    Some(positions)
 }
 
 /// Returns all values, or [`Error::Partial`] if any part failed. The error of a single-part command

@@ -2,7 +2,8 @@
 //! the results are returned in command order.
 //!
 //! Commands for the same slot execute in order, even across redirections: when a slot moves, all
-//! its unfinished commands are resent together. A command that succeeded is never sent again.
+//! its unfinished commands are resent together. A command that succeeded is never sent again, and
+//! neither is one that a later command for the same key has overtaken.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::retry::{Action, RetryState, classify};
 use super::wait::{Waits, split_outcome};
 use super::{Body, Request, Route};
 use crate::addr::NodeAddr;
-use crate::error::{Error, Result};
+use crate::error::{Error, Executed, Result};
 use crate::node::{FailureReason, MultiOutcome, Mux, Purpose, RequestFailure, SendOptions};
 use crate::observe::{OperationHandle, batch_name};
 use crate::replicas::ReadFrom;
@@ -58,7 +59,7 @@ pub(crate) async fn pipeline(
         let _admission = core.admit(deadline).await?;
         requests.iter_mut().for_each(|request| request.operation = operation.clone());
         let mut results = divide_and_execute(core, requests, &mut waits, deadline).await;
-        results.extend(waits.into_results());
+        waits.append_to(&mut results);
         Ok(results)
     };
     let results = execute.await.unwrap_or_else(|error| vec![Err(error); size]);
@@ -120,10 +121,19 @@ async fn execute(
         let mut round = Round { is_standalone, ..Round::default() };
         for (Group { endpoint, indexes, .. }, outcome) in groups.iter().zip(outcomes) {
             let ((values, failure), wait_outcome) = split_outcome(outcome, indexes.len());
-            let outcomes = values.into_iter().map(Ok).chain(failure.into_iter().cycle().map(Err));
-            for (index, outcome) in indexes.iter().zip(outcomes) {
-                let action = classify(core, &requests[*index], &endpoint.node, outcome);
-                results[*index] = round.record(*index, &requests[*index], endpoint, action);
+            let mut values = values.into_iter();
+            for index in indexes {
+                let request = &requests[*index];
+                let outcome = match values.next() {
+                    Some(value) if !matches!(value, Value::Error(_)) => {
+                        core.forget_written(request);
+                        results[*index] = Some(Ok(value));
+                        continue;
+                    }
+                    error => error.ok_or_else(|| failure.clone().expect("a reply is missing")),
+                };
+                let action = classify(core, request, &endpoint.node, outcome);
+                results[*index] = round.record(*index, request, endpoint, action);
             }
             let has_written = |at: &usize| results[*at].is_some() && requests[*at].may_write();
             if !waits.is_empty() && indexes.iter().any(has_written) {
@@ -132,13 +142,7 @@ async fn execute(
         }
         todo = round.into_next_round(&requests, &mut retry_state, &mut results).await;
     }
-    let results: Vec<_> = results.into_iter().map(|it| it.unwrap_or(Err(Error::Closed))).collect();
-    if !waits.is_empty() {
-        let writes = requests.iter().zip(&results).filter(|(request, _)| request.may_write());
-        let mut errors = writes.filter_map(|(_, result)| result.as_ref().err());
-        errors.find(|it| it.code().is_none() || it.is_retryable()).inspect(|it| waits.fail(it));
-    }
-    results
+    results.into_iter().map(|result| result.unwrap_or(Err(Error::Closed))).collect()
 }
 
 /// Sends the reads of slots that the batch writes to the primary, which keeps their order.
@@ -191,12 +195,18 @@ impl Group {
             }
             let options = options.with_operation(&requests[self.indexes[0]].operation);
             let (values, failure) = self.mux.submit_many(piece, options).replies().await;
+            let start = replies.len();
             match replies.is_empty() {
                 true => replies = values,
                 false => replies.extend(values),
             }
             if failure.is_some() || replies.len() == self.indexes.len() {
                 return (replies, failure);
+            }
+            // The next piece must not overtake a command that will be sent again.
+            if replies[start..].iter().any(|it| matches!(it, Value::Error(it) if it.is_temporary()))
+            {
+                return (replies, Some(RequestFailure::unsent(FailureReason::Rerouted)));
             }
         }
     }
@@ -297,6 +307,8 @@ struct Round {
     moved: HashMap<Slot, NodeAddr>,
     redirected: Option<NodeAddr>,
     backoff_error: Option<Error>,
+    /// The errors of the commands that were refused or lost, by index.
+    errors: HashMap<usize, Error>,
     retries: Vec<(usize, Endpoint, Error)>,
 }
 
@@ -316,6 +328,9 @@ impl Round {
             true => Target::Node { addr: endpoint.node.addr().clone(), asking: false },
             false => Target::ByTopology,
         };
+        if let Action::Backoff(error) | Action::Retry { error, .. } = &action {
+            self.errors.insert(index, error.clone());
+        }
         let target = match action {
             Action::Done(result) => return Some(result),
             Action::Moved(slot, addr) => {
@@ -344,6 +359,28 @@ impl Round {
         None
     }
 
+    /// Finishes a command with its error if a later one for the same key may have been executed,
+    /// and either of them writes. A retry would reverse their order.
+    fn fail_overtaken(&mut self, requests: &[Request], results: &mut [Option<Result<Value>>]) {
+        let Some(first) = self.errors.keys().min().copied() else { return };
+        // The keys of the later commands, each with whether it was written.
+        let mut used = HashMap::new();
+        for (index, request) in requests.iter().enumerate().skip(first).rev() {
+            let (keys, writes) = (request.keys(), request.may_write());
+            if keys.iter().any(|key| used.get(key).is_some_and(|written| *written || writes))
+                && let Some(error) = self.errors.remove(&index)
+            {
+                results[index] = Some(Err(error));
+            }
+            let Some(result) = &results[index] else { continue };
+            if result.as_ref().err().is_none_or(|error| error.executed() != Executed::No) {
+                keys.into_iter().for_each(|key| *used.entry(key).or_insert(false) |= writes);
+            }
+        }
+        self.todo.retain(|(index, _)| results[*index].is_none());
+        self.retries.retain(|(index, ..)| results[*index].is_none());
+    }
+
     /// Applies the backoff that this round requires and returns the commands for the next round.
     /// Commands that cannot be retried get their error in `results`.
     async fn into_next_round(
@@ -352,6 +389,7 @@ impl Round {
         retry_state: &mut RetryState<'_>,
         results: &mut [Option<Result<Value>>],
     ) -> Vec<(usize, Target)> {
+        self.fail_overtaken(requests, results);
         let mut failed: HashMap<usize, Error> = HashMap::new();
         // A node's part of the batch is one write, so it costs one retry from the budget.
         let mut charged: Vec<(Endpoint, bool)> = Vec::new();
@@ -388,9 +426,11 @@ impl Round {
             }
             // Keep the commands of a moved slot together, even if they received different errors.
             let request = &requests[*index];
-            let is_asking = matches!(target, Target::Node { asking: true, .. });
+            let asks_another = |owner: &NodeAddr| {
+                matches!(&*target, Target::Node { addr, asking: true } if addr != owner)
+            };
             let moved = request.slot().and_then(|slot| self.moved.get(&slot));
-            if let Some(addr) = moved.filter(|_| !is_asking && request.route.is_none()) {
+            if let Some(addr) = moved.filter(|it| !asks_another(it) && request.route.is_none()) {
                 *target = Target::Node { addr: addr.clone(), asking: false };
             }
             true

@@ -67,15 +67,15 @@ fn classify_error(core: &Core, request: &Request, node: &NodeHandle, error: Serv
             }
             None => Action::Done(Err(Error::Server(error))),
         },
-        // A node that has been removed from the cluster knows no owner, so it cannot redirect.
-        "CLUSTERDOWN" if error.is_slot_not_served() => {
-            node.info.health.report_failure();
-            core.hints.raise(Hint::Uncovered);
+        // A node that has been removed from the cluster or is cut off from it cannot redirect.
+        "CLUSTERDOWN" => {
+            node.info.health.request_heartbeat();
+            if error.is_slot_not_served() {
+                core.hints.raise(Hint::Uncovered);
+            }
             Action::Backoff(Error::Server(error))
         }
-        "TRYAGAIN" | "LOADING" | "CLUSTERDOWN" | "MASTERDOWN" => {
-            Action::Backoff(Error::Server(error))
-        }
+        "TRYAGAIN" | "LOADING" | "MASTERDOWN" => Action::Backoff(Error::Server(error)),
         // The node changed its role while the command was blocked. The command was not executed.
         "UNBLOCKED" if error.message().contains("instance state changed") => {
             Action::Backoff(Error::Server(error))
@@ -95,11 +95,7 @@ fn classify_error(core: &Core, request: &Request, node: &NodeHandle, error: Serv
     }
 }
 
-pub(super) fn classify_failure(
-    request: &Request,
-    node: &NodeHandle,
-    failure: RequestFailure,
-) -> Action {
+fn classify_failure(request: &Request, node: &NodeHandle, failure: RequestFailure) -> Action {
     let addr = || node.addr().clone();
     // The retries of a replaced node go to its successor, so they add no load to a failing node.
     let uses_budget = !node.is_retired() && !matches!(failure.reason, FailureReason::Rerouted);

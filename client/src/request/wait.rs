@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::retry::{Action, classify_failure};
 use super::{Body, Command, Detached, Request, pipeline};
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::node::{MultiOutcome, NodeHandle};
+use crate::node::{FailureReason, MultiOutcome, NodeHandle};
 use crate::router::MISPLACED_WAIT;
 use crate::table::{CommandInfo, known};
 use crate::value::{Arg, FromReply, Milliseconds, Value};
@@ -23,7 +22,7 @@ use crate::view::Core;
 ///
 /// Returns the number of replicas that have, **which is less than `replicas` after a timeout**. For
 /// a batch that writes to several shards, it is the smallest number. The result is an error if a
-/// write did not get through, or [`Error::Unconfirmed`] if its connection was lost afterwards.
+/// write failed, and [`Error::Unconfirmed`] if its connection was lost afterwards.
 ///
 /// Anywhere else, and without a preceding write, the command is refused with [`Error::NoRoute`].
 /// `timeout` extends the client's default timeout.
@@ -93,8 +92,8 @@ impl<T: FromReply, K> Command<T, K, &Client> {
         T::from_reply(reply)
     }
 
-    /// Like [`wait`](Self::wait), but waits until the write is fsynced to the AOF of the primary, if
-    /// `local` is 1, and of `replicas` replicas (`WAITAOF`).
+    /// Like [`wait`](Self::wait), but waits until the write is fsynced to the AOF of the primary,
+    /// if `local` is 1, and of `replicas` replicas (`WAITAOF`).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -128,10 +127,14 @@ fn unconfirmed(cause: impl std::fmt::Display) -> Error {
     Error::Unconfirmed { cause: cause.to_string().into() }
 }
 
-/// The `WAIT` and `WAITAOF` commands at the end of a batch or transaction, each with the worst of
-/// its results so far.
+/// The `WAIT` and `WAITAOF` commands at the end of a batch or transaction.
 #[derive(Default)]
-pub(crate) struct Waits(Vec<(Request, Option<Result<Value>>)>);
+pub(crate) struct Waits {
+    /// Each command, with the worst of its results so far.
+    commands: Vec<(Request, Option<Result<Value>>)>,
+    /// The positions of the writes before them.
+    writes: Vec<usize>,
+}
 
 impl Waits {
     /// Resolves `requests` and removes the waits from their end. Fails if a wait is elsewhere, has
@@ -142,19 +145,20 @@ impl Waits {
         let Some(first) = requests.iter().position(is_wait) else { return Ok(Self::default()) };
         let waits = requests.split_off(first);
         let is_valid = waits.iter().all(|request| is_wait(request) && request.route.is_none());
-        if !is_valid || !requests.iter().any(Request::may_write) {
+        let writes: Vec<_> = (0..first).filter(|at| requests[*at].may_write()).collect();
+        if !is_valid || writes.is_empty() {
             return Err(Error::NoRoute(MISPLACED_WAIT));
         }
         requests.iter_mut().for_each(|request| request.no_retry = true);
-        Ok(Self(waits.into_iter().map(|request| (request, None)).collect()))
+        Ok(Self { commands: waits.into_iter().map(|request| (request, None)).collect(), writes })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.commands.is_empty()
     }
 
     pub(crate) fn bodies(&self) -> impl Iterator<Item = &Body> {
-        self.0.iter().map(|(request, _)| &request.body)
+        self.commands.iter().map(|(request, _)| &request.body)
     }
 
     /// Returns the sum of the timeout arguments.
@@ -172,16 +176,14 @@ impl Waits {
     /// Records the replies to the waits on a connection that has executed a write.
     pub(crate) fn record(&mut self, node: &NodeHandle, (values, failure): MultiOutcome) {
         let mut values = values.into_iter();
-        for (request, worst) in &mut self.0 {
+        for (_, worst) in &mut self.commands {
             let result = match values.next() {
                 Some(Value::Error(error)) => Err(unconfirmed(error)),
                 Some(value) => Ok(value),
-                None => match failure.clone().map(|it| classify_failure(request, node, it)) {
-                    Some(Action::Done(Err(Error::MaybeExecuted { node, cause }))) => {
-                        Err(unconfirmed(format_args!("connection to {node} lost ({cause})")))
-                    }
-                    _ => Err(unconfirmed("timed out waiting for a reply")),
-                },
+                None => Err(match failure.as_ref().map(|it| &it.reason) {
+                    Some(FailureReason::Timeout) => unconfirmed("timed out waiting for a reply"),
+                    _ => unconfirmed(format_args!("the connection to {} was lost", node.addr())),
+                }),
             };
             *worst = Some(match worst.take() {
                 Some(earlier) => earlier.and_then(|earlier| Ok(minimum(earlier, result?))),
@@ -190,13 +192,19 @@ impl Waits {
         }
     }
 
-    /// Fails the waits, because a write may not have reached its server.
-    pub(crate) fn fail(&mut self, error: &Error) {
-        self.0.iter_mut().for_each(|(_, worst)| *worst = Some(Err(error.clone())));
-    }
-
-    pub(crate) fn into_results(self) -> impl Iterator<Item = Result<Value>> {
-        self.0.into_iter().map(|(_, worst)| worst.unwrap_or(Err(Error::NoRoute(MISPLACED_WAIT))))
+    /// Appends the results of the waits. They fail if any write among the earlier `results` failed.
+    pub(crate) fn append_to(self, results: &mut Vec<Result<Value>>) {
+        if self.is_empty() {
+            return;
+        }
+        let errors = self.writes.iter().filter_map(|at| results.get(*at)?.as_ref().err());
+        let error = errors.clone().next().cloned().map(|first| match self.writes.len() {
+            1 => first,
+            total => Error::Partial { failed: errors.count(), total, first: Box::new(first) },
+        });
+        results.extend(self.commands.into_iter().map(|(_, worst)| {
+            error.clone().map(Err).or(worst).unwrap_or(Err(Error::NoRoute(MISPLACED_WAIT)))
+        }));
     }
 }
 

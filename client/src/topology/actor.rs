@@ -175,7 +175,8 @@ impl TopologyActor {
                 () = sleep_until_some(wake_at) => continue,
             };
             let Some(done) = request.take() else { continue };
-            let succeeded = result.is_ok();
+            // A node that has left the cluster reports no slots, so another one must be asked.
+            let succeeded = result.as_ref().is_ok_and(|reported| !reported.ranges.is_empty());
             failed.retain(|_, at| at.elapsed() < FAILURE_TTL);
             if succeeded {
                 (failures, retry_at) = (0, None);

@@ -314,3 +314,21 @@ async fn requests_to_an_unresponsive_node_are_bounded() {
     }
     assert_eq!(client.stats().overloaded as usize, 20_000 - client.stats().timeouts as usize);
 }
+
+/// Invariant I9.
+#[tokio::test(start_paused = true)]
+async fn bytes_that_wait_for_a_stalled_node_are_bounded() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.builder().requests_per_connection_max(1).connect().await.unwrap();
+    cluster.script(|call| (!is_handshake(call)).then_some(Action::Silence));
+    // The second round shows that the first one has released its bytes.
+    for _ in 0..2 {
+        let mut tasks = Vec::new();
+        for client in vec![client.clone(); 100] {
+            tasks.push(tokio::spawn(async move { client.set("k", vec![0; 1 << 20]).await }));
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        assert_eq!(tasks.iter().filter(|task| !task.is_finished()).count(), 1 + 64);
+        tokio::time::sleep(Duration::from_secs(20)).await;
+    }
+}

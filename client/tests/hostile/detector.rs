@@ -107,6 +107,7 @@ async fn detector_traffic_depends_only_on_time() {
     sleep(seconds(20)).await;
     assert!((15..=20).contains(&cluster.calls("MEMORY USAGE")));
     cluster.stop(0);
+    client.get(KEY).await.unwrap_err();
     sleep(seconds(120)).await;
     assert!((100..300).contains(&client.stats().probes), "{:?}", client.stats());
 }
@@ -137,4 +138,34 @@ async fn lazy_client_waits_for_its_servers_at_a_bounded_rate() {
     let _client = cluster.builder().connect_lazy().unwrap();
     sleep(seconds(60)).await;
     assert!((5..=16).contains(&cluster.calls("CLUSTER SLOTS")));
+}
+
+/// The client still reaches the old primary, but the rest of the cluster does not.
+#[tokio::test(start_paused = true)]
+async fn primary_that_is_cut_off_is_left() {
+    for style in ["write", "cached"] {
+        let cluster = MockCluster::start_with_replicas(2, 1).await;
+        let client = cluster.builder().client_side_cache(1 << 20).connect().await.unwrap();
+        client.cached(Duration::MAX).get(KEY).await.unwrap();
+        cluster.script(|call| reply("-CLUSTERDOWN The cluster is down").filter(|_| call.node == 0));
+        cluster.state().owner.iter_mut().filter(|it| **it == 0).for_each(|it| *it = 2);
+        cluster.state().data.insert(KEY.into(), "1".into());
+        let result = tokio::time::timeout(seconds(3), reach_successor(&client, style)).await;
+        result.expect(style).expect(style);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_that_cancels_its_calls_leaves_a_hung_primary() {
+    let cluster = MockCluster::start_with_replicas(2, 1).await;
+    let client = cluster.client().await;
+    cluster.script(|call| match call.node {
+        0 => Some(Action::Silence),
+        _ => reply("+OK").filter(|_| call.name == "WATCH"),
+    });
+    cluster.state().owner.iter_mut().filter(|it| **it == 0).for_each(|it| *it = 2);
+    let start = Instant::now();
+    while tokio::time::timeout(Duration::from_millis(500), client.watch(KEY)).await.is_err() {
+        assert!(start.elapsed() < seconds(5));
+    }
 }

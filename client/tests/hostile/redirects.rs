@@ -390,3 +390,33 @@ async fn redirections_are_the_same_with_and_without_a_batch() {
         }
     }
 }
+
+/// Invariant I12 for a batch that is sent in pieces, here of one command each.
+#[tokio::test(start_paused = true)]
+async fn later_piece_of_a_batch_does_not_overtake_a_refused_command() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.builder().requests_per_connection_max(2).connect().await.unwrap();
+    let mut refusal = Some(Action::Reply(b"-LOADING not yet\r\n".to_vec()));
+    cluster.script(move |call| refusal.take_if(|_| call.name == "SET"));
+    let mut batch = client.batch();
+    batch.push(client.set("k", 1));
+    batch.push(client.set("k", 2));
+    batch.run().await.all::<()>().unwrap();
+    assert_eq!(cluster.state().data["k"], "2");
+}
+
+/// Invariant I12: only the command whose key has been written since returns its error.
+#[tokio::test(start_paused = true)]
+async fn overtaken_command_of_a_batch_is_not_retried() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
+    let mut refusals = vec![Action::Reply(b"-TRYAGAIN not yet\r\n".to_vec()); 2];
+    cluster.script(move |call| refusals.pop_if(|_| call.name == "SET"));
+    let mut batch = client.batch().timeout(Duration::MAX);
+    for (key, value) in [("{a}k", 1), ("{a}other", 1), ("{a}k", 2)] {
+        batch.push(client.set(key, value));
+    }
+    let results = batch.run().await.into_results();
+    assert!(matches!(results[..], [Err(Error::Server(_)), Ok(_), Ok(_)]), "{results:?}");
+    assert_eq!(cluster.state().data["{a}k"], "2");
+}

@@ -41,6 +41,10 @@ async fn wait_counts_only_replicas_that_have_the_write(binary: &Path) {
     assert_eq!(write_and_wait(&client, MAX_WAIT).await.unwrap(), [1; 4]);
     assert_eq!(client.incr("n").waitaof(1, 1, MAX_WAIT).await.unwrap(), 5);
     assert_eq!(replica.call(&["GET", "n"]), "$1\r\n5\r\n");
+    let mut batch = client.batch();
+    batch.push(commands::lpush("n", 1));
+    let copies = batch.push(commands::wait(1, MAX_WAIT));
+    assert_eq!(batch.run().await.take(copies).unwrap_err().code(), Some("WRONGTYPE"));
     replica.freeze();
     assert_eq!(write_and_wait(&client, Duration::from_millis(20)).await.unwrap(), [0; 4]);
     let script = Script::new("return redis.call('INCR', KEYS[1])");
@@ -67,7 +71,7 @@ async fn wait_delays_no_other_task_and_fails_with_its_connection(binary: &Path) 
         tokio::join!(client.incr("n").idempotent().wait(1, 2 * MAX_WAIT), other_task);
     let error = result.unwrap_err();
     assert!(error.kind() == "unconfirmed" && error.to_string().contains("lost"), "{error}");
-    assert_eq!(server.calls(&["incr", "wait"]), 2);
+    assert_eq!(server.calls(&["incr"]), 1);
 }
 
 async fn misleading_forms_of_wait_are_refused(binary: &Path) {
@@ -104,12 +108,13 @@ async fn batches_keep_their_promises_in_a_cluster(binary: &Path) {
     let incremented = batch.push(script.call(&client).key("b").as_::<i64>());
     let values = batch.push(commands::mget(["a", "c", "b"]).as_::<Vec<Option<i64>>>());
     let deleted = batch.push(commands::del(["a", "b"]));
-    let refused = batch.push(commands::mset([("a", 1), ("b", 1)]));
     let mut replies = batch.run().await;
     assert_eq!(replies.take(values).unwrap(), [Some(1), None, Some(2)]);
     assert_eq!((replies.take(incremented).unwrap(), replies.take(deleted).unwrap()), (2, 2));
-    assert!(matches!(replies.take(refused), Err(Error::CrossSlot)));
     assert_eq!(client.stats().replica_reads, 1, "only `c` may be read from a replica");
+    let mut batch = client.batch();
+    let refused = batch.push(commands::mset([("a", 1), ("b", 1)]));
+    assert!(matches!(batch.run().await.take(refused), Err(Error::CrossSlot)));
 
     let script = redis::Script::new("return redis.call('GET', KEYS[1])");
     let mut pipe = redis::pipe();

@@ -4,8 +4,8 @@
 
 mod adapters;
 mod basics;
-mod capacity;
 mod cache_aside;
+mod capacity;
 mod close;
 mod consistency;
 mod consumer;

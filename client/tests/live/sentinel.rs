@@ -198,6 +198,9 @@ async fn killed_primary_is_replaced() {
     deployment.detect_failures();
     deployment.sentinels[0].kill();
     deployment.primary.kill();
+    // A write on the connection that the heartbeat has opened could not be repeated.
+    let is_closed = async || client.nodes().iter().all(|node| node.connections == 0);
+    wait_until("the connection is closed", is_closed).await;
     let mut batch = client.batch();
     batch.push(commands::incr("batch"));
     batch.push(commands::incr("routed").on(Route::AnyPrimary));

@@ -151,7 +151,7 @@ impl Server {
             let (sentinel, members) = (free_port(), members.join(","));
             let flags = format!(
                 "--group-name shop --group-members {members} --sentinel-port {sentinel} \
-                 --cluster-node-timeout 2000"
+                 --cluster-node-timeout 2000 --cluster-bus-secret a-secret-that-only-the-tests-use"
             );
             (Self::start_on(binary, || port, &flags.split(' ').collect::<Vec<_>>()), sentinel)
         };

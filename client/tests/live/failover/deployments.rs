@@ -14,6 +14,8 @@ use crate::support::{Cluster, Server, wait_until};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Layout {
     Cluster,
+    /// The user may neither read the probe key nor send `INFO`.
+    ClusterWithAcl,
     Sentinel,
     /// A replication group, through its Sentinel ports.
     Group,
@@ -78,6 +80,14 @@ impl Resolver for Pointer {
 
 impl Deployment {
     pub(super) async fn start(binary: &Path, layout: Layout) -> Self {
+        if layout == Layout::ClusterWithAcl {
+            let cluster = Box::pin(Self::start(binary, Layout::Cluster)).await;
+            let user = "ACL SETUSER app on >secret ~{b}* &* +@all -@dangerous";
+            for node in cluster.shard.iter().chain(&cluster.others) {
+                expect_ok(node, &user.split(' ').collect::<Vec<_>>()).await;
+            }
+            return Self { url: format!("redis://app:secret@{}", cluster.url), ..cluster };
+        }
         let list = |ports: Vec<u16>| {
             ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
         };
@@ -105,7 +115,7 @@ impl Deployment {
         };
         let primary = Pointer::default();
         let url = match layout {
-            Layout::Cluster | Layout::Seeds => list(ports(&shard)),
+            Layout::Cluster | Layout::ClusterWithAcl | Layout::Seeds => list(ports(&shard)),
             Layout::Sentinel | Layout::Group => {
                 format!("redis+sentinel://{}/shop", list(sentinels))
             }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use deployments::{Deployment, Fault, Layout};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use crate::support::MAX_WAIT;
@@ -33,12 +33,14 @@ macro_rules! table {
 
 table! {
     tsubame_cluster: tsubame(), Cluster;
+    tsubame_cluster_with_acl: tsubame(), ClusterWithAcl;
     tsubame_group: tsubame(), Group;
     tsubame_group_behind_proxy: tsubame(), GroupBehindProxy;
     tsubame_proxy: tsubame(), Proxy;
     tsubame_name: tsubame(), Name;
     tsubame_seeds: tsubame(), Seeds;
     valkey_cluster: valkey(), Cluster;
+    valkey_cluster_with_acl: valkey(), ClusterWithAcl;
     valkey_sentinel: valkey(), Sentinel;
     valkey_proxy: valkey(), Proxy;
     valkey_name: valkey(), Name;
@@ -54,6 +56,10 @@ fn valkey() -> PathBuf {
 }
 
 async fn check(binary: PathBuf, layout: Layout, fault: Fault) {
+    // The debug servers of a group need a whole CPU, and the other deployments about half of one.
+    static CPU: Semaphore = Semaphore::const_new(2);
+    let is_group = matches!(layout, Layout::Group | Layout::GroupBehindProxy);
+    let _share = CPU.acquire_many(1 + u32::from(is_group)).await.unwrap();
     let mut deployment = Deployment::start(&binary, layout).await;
     let (progress, mut reports) = mpsc::unbounded_channel();
     let mut clients = Vec::new();
