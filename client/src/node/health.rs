@@ -57,7 +57,7 @@ pub(crate) enum Usage {
 }
 
 impl Usage {
-    pub(super) fn is_exclusive(self) -> bool {
+    pub(crate) fn is_exclusive(self) -> bool {
         matches!(self, Self::Dedicated | Self::Subscription)
     }
 }

@@ -88,6 +88,11 @@ fn classify_error(core: &Core, request: &Request, node: &NodeHandle, error: Serv
             } else if is_write || core.config.uses_sentinel() {
                 core.hints.raise(Hint::ReadOnly);
             }
+            if is_write && core.config.uses_sentinel() {
+                // A retry on this connection could be in flight at the switch, and would then fail
+                // as possibly executed. A new connection verifies the role first.
+                node.revoke(core.config.unresponsive_after, |it| !it.usage.is_exclusive());
+            }
             let error = Error::Server(error);
             if is_write { Action::Backoff(error) } else { Action::Done(Err(error)) }
         }
