@@ -21,18 +21,17 @@ import time
 import traceback
 from pathlib import Path
 
-from checks import chart, debian, haproxy, image, kubernetes, kubernetes_group, manual, monitoring, release
+from checks import chart, debian, haproxy, image, manual, monitoring, release
 from checks.support import AS_ROOT, IN_NAMESPACES, INSIDE, Skipped, run
 
-# The groups run in parallel, each in its own namespaces. A Kubernetes check must be the last of its
-# group, because its processes and mounts remain.
+# The groups run in parallel, each in its own namespaces.
 GROUPS = [
-    [monitoring.check_alert_file, monitoring.check_prometheus, kubernetes.check_kubernetes],
+    [monitoring.check_alert_file, monitoring.check_prometheus],
     [manual.check_manual, manual.check_bash, manual.check_zsh, manual.check_fish, debian.check_unit, debian.check_deb,
      image.check_image, image.check_docker_run, image.check_compose, image.check_compose_group,
      chart.check_chart, chart.check_alerts,
      release.check_workflows, release.check_tag, release.check_archive, release.check_chart_package,
-     release.check_crate_files, haproxy.check_haproxy, kubernetes_group.check_kubernetes_group],
+     release.check_crate_files, haproxy.check_haproxy],
 ]
 CHECKS = {check.__name__.removeprefix("check_"): check for group in GROUPS for check in group}
 
@@ -95,8 +94,6 @@ def main() -> int:
         if shutil.which("strip"):
             run("strip", "-o", f"{directory}/tsubame", server)
             server = Path(directory, "tsubame")
-        # Helm and the control plane are written in Go. This trades memory for CPU time.
-        os.environ.setdefault("GOGC", "400")
         groups = {Path(directory, str(number)): [name for name in wanted if CHECKS[name] in group]
                   for number, group in enumerate(GROUPS)}
         run_groups(server, groups)

@@ -84,6 +84,24 @@ jobs:
         env:
           SUITE: ${{ matrix.suite }}
 
+  # The tasks of docs/kubernetes.md, with the image of the Dockerfile.
+  kubernetes:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: azure/setup-helm@v4
+        with:
+          version: v4.2.0
+      - run: docker build --tag tsubame:test .
+      - uses: helm/kind-action@v1
+        with:
+          cluster_name: tsubame
+      - run: kind load docker-image --name tsubame tsubame:test
+      - run: packaging/test_kubernetes.py --context kind-tsubame --image tsubame:test
+
   # The oldest supported Rust version, which is `rust-version` in Cargo.toml.
   minimum-rust:
     runs-on: ubuntu-24.04

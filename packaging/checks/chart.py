@@ -87,6 +87,10 @@ def check_chart(_: Path, __: Path) -> None:
     for text in ["maxmemory 2gb", '"limits":{"memory":"3200Mi"}', '"memory":"3200Mi"}}', "maxclients 2000000", 'save ""',
                  "lazyfree-lazy-expire no", 'backup-url "s3://bucket/prefix"', "backup-retention 6048000"]:
         assert text in rendered, text
+    for values, threads in [("resources.requests.cpu=4", "4"), ("resources.requests.cpu=50m", "1"),
+                            ("resources.requests.cpu=1.5", "2"), ("resources.limits.cpu=8000m", "8"),
+                            ("resources.limits.cpu=8,config.threads=3", "3"), ("resources.requests=null", "0")]:
+        assert set(re.findall(r"threads (\d+)", render(f"--set={values}"))) == {threads}, values
     assert "Backup" not in render("--set=prometheusRule.enabled=true")
     assert "tier" not in rendered
     rendered = render(TIERED, "--set=tieredStorage.size=100Gi,tieredStorage.storageClass=ssd")
@@ -94,7 +98,7 @@ def check_chart(_: Path, __: Path) -> None:
                  'storageClassName: "ssd"', 'storage: "100Gi"']:
         assert text in rendered, text
     rendered = render(ALL_FEATURES, "--set=standalone=true")
-    for text in ["kind: Job", "cluster-enabled", "16379", "BUS_SECRET", "TsubamePrimaryWithoutReplica"]:
+    for text in ["resize", "cluster-enabled", "16379", "BUS_SECRET", "TsubamePrimaryWithoutReplica"]:
         assert text not in rendered, text
     rendered = render("--set=spreadByZone=true", "--kube-version=1.35.0")
     assert "DoNotSchedule" in rendered and "labels['topology.kubernetes.io/zone']" in rendered

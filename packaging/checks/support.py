@@ -33,11 +33,11 @@ def run(*argv: object, **options) -> str:
     return done.stdout
 
 
-def wait_for(what: str, done, seconds: float = 60) -> None:
+def wait_for(what: str, done, seconds: float = 60, interval: float = 0.05) -> None:
     deadline = time.monotonic() + seconds
     while not done():
         assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.05)
+        time.sleep(interval)
 
 
 def assert_notices(text: str) -> None:

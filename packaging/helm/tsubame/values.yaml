@@ -56,17 +56,17 @@ maxmemory: 1gb
 # Replication, snapshots and fragmentation use memory beyond maxmemory. The memory request and limit
 # of a pod are maxmemory, plus this percentage of it, plus 128 MiB.
 memoryOverheadPercent: 50
-# Requests and limits other than memory.
+# Requests and limits other than memory. A node has one worker for each CPU of its limit, or else of
+# its request, rounded up. `config.threads` overrides that number.
 resources:
   requests: { cpu: "1" }
   limits: {}
 
-# Directives of tsubame.conf. A change restarts the pods one at a time.
+# Directives of tsubame.conf. A change restarts the pods one at a time. Anyone who can read the
+# pods can read these values.
 config:
   appendonly: "yes"
   cluster-node-timeout: 5000
-  # The default is one thread for each CPU of the host, unless the pod has a CPU limit.
-  threads: 2
 
 # The volume of each pod. These values cannot be changed after the installation.
 persistence:
@@ -86,7 +86,8 @@ tieredStorage:
   storageClass: ""
 
 auth:
-  # The password of the default user. If empty, the chart generates one and keeps it.
+  # The password of the default user. If empty, the chart generates one and keeps it. To change it,
+  # follow docs/kubernetes.md.
   password: ""
   # A Secret with the keys `password` and `bus-secret`, instead of the one that the chart creates.
   existingSecret: ""

@@ -49,6 +49,13 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ include "tsubame.name" . }}-nodes.{{ include "tsubame.domain" . }}
 {{- end }}
 
+{{/* HOST:PORT of all pods, separated by commas. */}}
+{{- define "tsubame.addresses" -}}
+{{- range until (include "tsubame.podCount" . | int) }}
+{{- if . }},{{ end }}{{ include "tsubame.name" $ }}-{{ . }}.{{ include "tsubame.nodeDomain" $ }}:6379
+{{- end }}
+{{- end }}
+
 {{- define "tsubame.authSecret" -}}
 {{ .Values.auth.existingSecret | default (include "tsubame.name" .) }}
 {{- end }}
@@ -57,11 +64,17 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ .Values.tls.existingSecret | default (printf "%s-tls" (include "tsubame.name" .)) }}
 {{- end }}
 
-{{/* The memory request and limit of a node. */}}
+{{/* The memory request and limit of a node, in MiB. */}}
 {{- define "tsubame.memory" -}}
 {{- $unit := ternary 1024 1 (hasSuffix "gb" .Values.maxmemory) -}}
 {{- $mebibytes := mul (regexFind "^[0-9]+" .Values.maxmemory | atoi) $unit -}}
-{{ add 128 (div (mul $mebibytes (add 100 .Values.memoryOverheadPercent)) 100) }}Mi
+{{ add 128 (div (mul $mebibytes (add 100 .Values.memoryOverheadPercent)) 100) }}
+{{- end }}
+
+{{/* The CPU limit of a node, or else its request, rounded up. 0 if it has neither. */}}
+{{- define "tsubame.cpus" -}}
+{{- $cpu := ((.Values.resources).limits).cpu | default ((.Values.resources).requests).cpu | default 0 | toString -}}
+{{ divf (trimSuffix "m" $cpu) (ternary 1000 1 (hasSuffix "m" $cpu)) | ceil | int }}
 {{- end }}
 
 {{/* The part of the volume that tiered storage uses. The file system needs the rest. */}}
@@ -75,7 +88,22 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- define "tsubame.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
 {{ include "tsubame.containerSecurity" . }}
+{{- end }}
+
+{{- define "tsubame.jobResources" -}}
+resources:
+  requests: { cpu: 100m, memory: 128Mi }
+  limits: { memory: 512Mi }
+{{- end }}
+
+{{/* The options with which a tool connects over TLS. */}}
+{{- define "tsubame.tlsArgs" -}}
+- --tls
+- --cacert=/etc/tsubame-tls/ca.crt
+- --cert=/etc/tsubame-tls/tls.crt
+- --key=/etc/tsubame-tls/tls.key
 {{- end }}
 
 {{- define "tsubame.containerSecurity" -}}
@@ -132,6 +160,9 @@ topologySpreadConstraints:
 dir /data
 aclfile /data/users.acl
 maxmemory {{ .Values.maxmemory }}
+{{- if not (hasKey .Values.config "threads") }}
+threads {{ include "tsubame.cpus" . }}
+{{- end }}
 {{- if .Values.group.enabled }}
 {{- if and (eq .Values.group.consistency "strong") (le (int .Values.group.members) (int .Values.consistency.copiesMin)) }}
 {{- fail "group.members must exceed consistency.copiesMin, or each pod restart stops writes" }}

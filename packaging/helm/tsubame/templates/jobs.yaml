@@ -9,13 +9,18 @@ See docs/decisions/helm-scaling.md.
 {{- if and $installed $mayDeletePods $creation (not $creation.status.conditions) }}
 {{- fail (printf "cannot scale in while the Job %s-create is running; wait for it or delete it" $name) }}
 {{- end }}
+{{- $resize := lookup "batch/v1" "Job" .Release.Namespace (printf "%s-resize" $name) }}
+{{- if and .Release.IsInstall $resize (not $resize.status.conditions) }}
+{{- fail (printf "the Job %s-resize of a former release has not finished; delete it" $name) }}
+{{- end }}
 {{- /*
-With a lower maxmemory, the old pods would evict keys before any slot has moved. With other users,
-the Job would copy the former users from an old pod to the new ones.
+With a lower maxmemory, the old pods would evict keys before a scale-out has moved any slot, and the
+check would not count the keys that a scale-in moves. With other users, the Job would copy the
+former users from an old pod to the new ones.
 */}}
-{{- if and $installed (lt (int $installed.spec.replicas) (include "tsubame.podCount" . | int)) }}
+{{- if and $installed (ne (int $installed.spec.replicas) (include "tsubame.podCount" . | int)) }}
 {{- if ne (include "tsubame.settingsChecksum" .) (dig "spec" "template" "metadata" "annotations" "checksum/settings" "" $installed) }}
-{{- fail "add the pods first, and change maxmemory, users and other settings in a separate upgrade" }}
+{{- fail (printf "%s the pods first, and change maxmemory, users and other settings in a separate upgrade" (ternary "remove" "add" $mayDeletePods)) }}
 {{- end }}
 {{- end }}
 
@@ -30,8 +35,9 @@ metadata:
   {{- with .hook }}
   annotations:
     helm.sh/hook: {{ . }}
-    # All hooks have the same name, so each one stops a hook that has outlasted Helm's timeout.
+    # Both hooks have the same name, so each one stops a hook that has outlasted Helm's timeout.
     helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-output-log-policy: hook-failed
   {{- end }}
 spec:
   backoffLimit: {{ .retries }}
@@ -48,6 +54,18 @@ spec:
       {{- include "tsubame.pod" .root | nindent 6 }}
       # A failed pod remains, with its log.
       restartPolicy: Never
+      {{- if not .onlyShrink }}
+      # Each restart of a primary is a failover, so the Job stays pending until the rollout has
+      # replaced its last pod. All hosts have the same value for this topology key.
+      affinity:
+        podAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/os
+              labelSelector:
+                matchLabels:
+                  statefulset.kubernetes.io/pod-name: {{ $name }}-0
+                  {{- include "tsubame.revisionLabel" .root | nindent 18 }}
+      {{- end }}
       containers:
         - name: resize
           {{- include "tsubame.container" .root | nindent 10 }}
@@ -62,21 +80,12 @@ spec:
             {{- if $values.resize.allowEviction }}
             - --allow-eviction
             {{- end }}
-            {{- if $values.tls.enabled }}
-            - --tls
-            - --cacert=/etc/tsubame-tls/ca.crt
-            - --cert=/etc/tsubame-tls/tls.crt
-            - --key=/etc/tsubame-tls/tls.key
-            {{- end }}
-            {{- range until (include "tsubame.podCount" .root | int) }}
-            - {{ $name }}-{{ . }}.{{ include "tsubame.nodeDomain" $.root }}:6379
-            {{- end }}
+            {{- if $values.tls.enabled }}{{ include "tsubame.tlsArgs" . | nindent 12 }}{{ end }}
+            {{- include "tsubame.addresses" .root | splitList "," | toYaml | nindent 12 }}
           env:
             - name: REDISCLI_AUTH
               valueFrom: { secretKeyRef: { name: {{ include "tsubame.authSecret" .root }}, key: password } }
-          resources:
-            requests: { cpu: 100m, memory: 128Mi }
-            limits: { memory: 512Mi }
+          {{- include "tsubame.jobResources" . | nindent 10 }}
       {{- if $values.tls.enabled }}
           volumeMounts:
             - { name: tls, mountPath: /etc/tsubame-tls }
@@ -93,7 +102,8 @@ spec:
 {{- include "tsubame.job" (dict "root" . "hook" $hook "onlyShrink" true "retries" 0) }}
 ---
 {{- if not .Release.IsInstall }}
-# Gives new pods their roles. It is retried, because a rolling restart can interrupt it.
+# Gives new pods their roles, and spreads the primaries over the zones. It is retried, because a
+# restart of a pod can interrupt it.
 {{- include "tsubame.job" (dict "root" . "hook" "post-upgrade,post-rollback" "retries" 4) }}
 {{- else if not .Values.group.enabled }}
 # Forms the cluster. This is not a hook, because `helm install --wait` runs a post-install hook only

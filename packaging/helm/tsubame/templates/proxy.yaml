@@ -58,15 +58,6 @@ spec:
     - { name: admin, port: 8079 }
 ---
 {{- end }}
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name }}-proxy
-  labels: {{- include "tsubame.labels" . | nindent 4 }}
-data:
-  haproxy.cfg: |
-    {{- include "tsubame.proxyConfig" . | nindent 4 }}
----
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -82,7 +73,8 @@ spec:
     metadata:
       labels: {{- include "tsubame.proxyLabels" . | nindent 8 }}
       annotations:
-        checksum/settings: {{ include "tsubame.proxyConfig" . | sha256sum | quote }}
+        haproxy.cfg: |
+          {{- include "tsubame.proxyConfig" . | nindent 10 }}
     spec:
       {{- include "tsubame.pod" . | nindent 6 }}
       {{- /* A proxy has no volume, so it can move to another zone during an outage. */}}
@@ -113,5 +105,6 @@ spec:
             - { name: configuration, mountPath: /etc/haproxy }
       volumes:
         - name: configuration
-          configMap: { name: {{ $name }}-proxy }
+          downwardAPI:
+            items: [{ path: haproxy.cfg, fieldRef: { fieldPath: "metadata.annotations['haproxy.cfg']" } }]
 {{- end }}

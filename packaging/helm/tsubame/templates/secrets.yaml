@@ -1,7 +1,21 @@
 {{- /* A generated value is read back from the installed Secret, so an upgrade does not change it. */}}
 {{- $name := include "tsubame.name" . }}
+{{- $auth := dict }}
+{{- $tls := dict }}
 {{- if not .Values.auth.existingSecret }}
 {{- $installed := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
+{{- $_ := set $auth "password" (b64enc .Values.auth.password | default $installed.password | default (randAlphaNum 40 | b64enc)) }}
+{{- $_ := set $auth "bus-secret" (get $installed "bus-secret" | default (randAlphaNum 48 | b64enc)) }}
+{{- /* Shared users on the volumes override the Secret, and the check can ask only running nodes. */}}
+{{- $volume := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" $name) }}
+{{- $ready := dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- if and $volume (not $volume.metadata.deletionTimestamp) (not $ready) (not .Values.standalone) }}
+{{- if and $installed (ne $auth.password (get $installed "password")) }}
+{{- fail (printf "no pod is ready to confirm the new auth.password; start the pods with the password in the Secret %s, and change it afterwards" $name) }}
+{{- else if not (or $installed .Values.auth.password) }}
+{{- fail (printf "the volumes of %s exist, but its Secret does not; set auth.password to the former password, or delete the volumes" $name) }}
+{{- end }}
+{{- end }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -9,9 +23,7 @@ metadata:
   labels: {{- include "tsubame.labels" . | nindent 4 }}
   # The volumes outlive the release too.
   annotations: { helm.sh/resource-policy: keep }
-data:
-  password: {{ b64enc .Values.auth.password | default $installed.password | default (randAlphaNum 40 | b64enc) | quote }}
-  bus-secret: {{ get $installed "bus-secret" | default (randAlphaNum 48 | b64enc) | quote }}
+data: {{- toYaml $auth | nindent 2 }}
 {{- end }}
 ---
 {{- $installed := (lookup "v1" "Secret" .Release.Namespace (printf "%s-users" $name)).data | default dict }}
@@ -48,9 +60,8 @@ metadata:
   name: {{ $name }}-tls
   labels: {{- include "tsubame.labels" . | nindent 4 }}
   annotations: { helm.sh/resource-policy: keep }
-{{- with (lookup "v1" "Secret" .Release.Namespace (printf "%s-tls" $name)).data }}
-data: {{ toJson . }}
-{{- else }}
+{{- $tls = (lookup "v1" "Secret" .Release.Namespace (printf "%s-tls" $name)).data }}
+{{- if not $tls }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
 {{- $hosts := list $name $service (printf "%s.svc" $service) "localhost" }}
 {{- $hosts = append $hosts (printf "%s.%s" $name (include "tsubame.domain" .)) }}
@@ -62,9 +73,19 @@ data: {{ toJson . }}
 {{- end }}
 {{- $authority := genCA (printf "%s CA" $name) 3650 }}
 {{- $certificate := genSignedCert $name (list "127.0.0.1") $hosts 3650 $authority }}
-data:
-  ca.crt: {{ b64enc $authority.Cert | quote }}
-  tls.crt: {{ b64enc $certificate.Cert | quote }}
-  tls.key: {{ b64enc $certificate.Key | quote }}
+{{- $tls = dict "ca.crt" (b64enc $authority.Cert) "tls.crt" (b64enc $certificate.Cert) "tls.key" (b64enc $certificate.Key) }}
 {{- end }}
+data: {{- toYaml $tls | nindent 2 }}
 {{- end }}
+---
+# What the Secrets above will contain, for the Job that checks it before they change.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}-check
+  labels: {{- include "tsubame.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-weight: "-2"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+data: {{- merge (dict "users.acl" (b64enc $users)) $auth $tls | toYaml | nindent 2 }}

@@ -1,4 +1,4 @@
-{{- /* Refuses combinations of values that cannot work. Renders nothing. */}}
+{{- /* Refuses combinations and changes of values that cannot work. Renders nothing. */}}
 {{- $isCluster := not (or .Values.standalone .Values.group.enabled) }}
 
 {{- if .Values.standalone }}
@@ -28,10 +28,22 @@
 {{- end }}
 {{- end }}
 
-{{- $variables := list "POD_IP" "POD_NAME" "ZONE" "REDISCLI_AUTH" "BUS_SECRET" "PREVIOUS_BUS_SECRET" }}
+{{- $variables := list "POD_IP" "POD_NAME" "ZONE" "GROUP_MEMBERS" "REDISCLI_AUTH" "SERVER_PASSWORD" "BUS_SECRET" "PREVIOUS_BUS_SECRET" }}
 {{- range .Values.extraEnv }}
 {{- if has .name $variables }}
 {{- fail (printf "extraEnv cannot set %s, because the chart or an earlier entry sets it" .name) }}
 {{- end }}
 {{- $variables = append $variables .name }}
+{{- end }}
+
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "tsubame.name" .) }}
+{{- $installed := dig "spec" "template" "metadata" "annotations" "tsubame.conf" "" . }}
+{{- $fixed := dict "(group-name|cluster-enabled)" "standalone, group.enabled and group.name" "tiered-storage-size" "tieredStorage" }}
+{{- if not $.Values.standalone }}{{ $_ := set $fixed "tls-port" "tls.enabled" }}{{ end }}
+{{- range $directive, $values := $fixed }}
+{{- $line := printf "(?m)^%s .*$" $directive }}
+{{- if ne (regexFind $line $installed) (regexFind $line (include "tsubame.config" $)) }}
+{{- fail (printf "%s cannot be changed; install another release" $values) }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -1,0 +1,1 @@
+"""The scenarios of test_kubernetes.py."""
