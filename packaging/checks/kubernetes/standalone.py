@@ -35,7 +35,9 @@ def check_standalone(namespace: Namespace) -> None:
     release.writer.verify()
     assert namespace.shell(f"redis-cli -h {pod['status']['hostIP']} -p {port} get b") == "2\n"
     release.refuse(f"{UPGRADE} --set standalone=false,service.type=ClusterIP", "cannot be changed")
-    release.refuse(f"{UPGRADE} --set acl.users.shop=+mistyped", "check")
+    release.refuse(f"{UPGRADE} --set acl.users.shop=+mistyped", "UPGRADE FAILED")
+    log = namespace.shell("kubectl logs job/single-tsubame-check --all-containers --ignore-errors")
+    assert "mistyped" in log, log
 
     namespace.shell(f"{UPGRADE} --set maxmemory=512mb,resources.limits.cpu=2500m,auth.password=new")
     namespace.shell("export REDISCLI_AUTH=new")
@@ -64,7 +66,7 @@ def check_backup(namespace: Namespace) -> None:
         namespace.shell("helm install single $CHART --values values.yaml --wait"
                         " --set standalone=true,backup.url=")
         namespace.shell("kubectl exec single-tsubame-0 -- tsubame backup restore /backups/single"
-                        " --to 127.0.0.1:6379 --work-dir /data")
+                        " --to 127.0.0.1:6379")
     release.writer.verify()
 
 

@@ -26,7 +26,8 @@ containers:
     env:
       - name: POD_NAME
         valueFrom: { fieldRef: { fieldPath: metadata.name } }
-      # For the tools in `kubectl exec`.
+      # For the tools in `kubectl exec`. An emptyDir at /tmp would obstruct `kubectl drain`.
+      - { name: TMPDIR, value: /data }
       - name: REDISCLI_AUTH
         valueFrom: { secretKeyRef: { name: {{ include "tsubame.authSecret" . }}, key: password } }
       {{- if .Values.group.enabled }}

@@ -10,6 +10,8 @@ spec:
   # All pods start at once, because no pod is ready until the cluster is formed. An update still
   # replaces one pod at a time.
   podManagementPolicy: Parallel
+  # Without this line, or with a `rollingUpdate` field, every pod that is deleted during a stalled
+  # rollout would return with the new revision.
   updateStrategy: { type: RollingUpdate }
   minReadySeconds: {{ .Values.minReadySeconds }}
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }

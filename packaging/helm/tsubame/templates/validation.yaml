@@ -28,7 +28,7 @@
 {{- end }}
 {{- end }}
 
-{{- $variables := list "POD_IP" "POD_NAME" "ZONE" "GROUP_MEMBERS" "REDISCLI_AUTH" "SERVER_PASSWORD" "BUS_SECRET" "PREVIOUS_BUS_SECRET" }}
+{{- $variables := list "POD_IP" "POD_NAME" "ZONE" "TMPDIR" "GROUP_MEMBERS" "REDISCLI_AUTH" "SERVER_PASSWORD" "BUS_SECRET" "PREVIOUS_BUS_SECRET" }}
 {{- range .Values.extraEnv }}
 {{- if has .name $variables }}
 {{- fail (printf "extraEnv cannot set %s, because the chart or an earlier entry sets it" .name) }}
