@@ -47,8 +47,9 @@ pub(super) async fn primary(State(admin): State<Arc<AdminServer>>) -> ProbeRespo
 /// serve stale data.
 ///
 /// A cluster node must also have joined a cluster, which means that it knows the owner of a slot.
-/// It can then serve or redirect clients, even without slots of its own. The state of other nodes
-/// is ignored: one failed shard would otherwise make all nodes unready and block their restart.
+/// It can then serve or redirect clients, even without slots of its own. A node that has returned
+/// empty under the name of another must first copy that node's shard. The state of other nodes is
+/// ignored: one failed shard would otherwise make all nodes unready and block their restart.
 pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeResponse {
     let server = &admin.server;
     if server.is_stopping() || Shutdown::of(server).deadline_ms().is_some() {
@@ -59,6 +60,16 @@ pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeRespons
     }
     if server.cluster.as_ref().is_some_and(|cluster| !cluster.map().has_assigned_slots()) {
         return unavailable("has not joined a cluster\n");
+    }
+    // The server takes its role a moment after the cluster state does.
+    let role =
+        server.sharding().map(|it| it.read(|it| (it.may_replace_node(), it.myself().is_replica())));
+    match role {
+        Some((true, _)) => return unavailable("may have to replace a failed node\n"),
+        Some((_, true)) if !server.replication.is_replica() => {
+            return unavailable("synchronizing\n");
+        }
+        _ => {}
     }
     match server.promotion_blocker() {
         Some(PromotionBlocker::IncompleteSync) => return unavailable("synchronizing\n"),

@@ -20,6 +20,7 @@ use tsubame_storage::oplog::PendingWrites;
 use tsubame_transport::tls::TlsContext;
 
 use crate::dispatch::{Executor, drop_slots, on_worker, repeat_slot_drops, under_barrier};
+use crate::persistence::Persistence;
 use crate::replication::{become_primary, become_replica};
 use crate::server::command::Stop;
 use crate::server::replication::{LinkState, NO_PRIMARY_HOST};
@@ -207,6 +208,7 @@ fn settings(config: &Config) -> ClusterSettings {
         allow_replica_migration: config.cluster_allow_replica_migration.get(),
         blacklist_ttl: config.cluster_blacklist_ttl.get().max(0) as u64,
         link_buffer_max: config.cluster_link_sendbuf_limit.get() as usize,
+        is_group: config.is_group(),
     }
 }
 
@@ -253,6 +255,8 @@ impl BusHost for Host {
             is_loading,
             is_promotable: self.server.promotion_blocker().is_none(),
             is_indexing: self.server.search.is_rebuilding(),
+            is_importing: self.server.slot_migrations.is_any_running(true),
+            stored_offset: Persistence::of(&self.server).stored_offset.get().copied(),
             has_aof: self.server.config.appendonly.get(),
         }
     }

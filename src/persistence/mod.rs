@@ -19,12 +19,13 @@ pub mod save;
 pub mod snapshot;
 mod spill;
 mod start;
+mod stored_offset;
 pub mod temp_files;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
@@ -59,6 +60,8 @@ pub struct Persistence {
     job_receiver: Mutex<Option<Receiver<Job>>>,
     pub saves: SaveTracker,
     pub loading: LoadStatus,
+    /// The replication offset of the files at startup. Only a restarted cluster primary sets it.
+    pub stored_offset: OnceLock<u64>,
     pub aof: Aof,
     /// The dump or the AOF base is a primary's snapshot that may not load with default settings,
     /// or the AOF lacks changes. The cron replaces it, and retries until that succeeds.
@@ -84,6 +87,7 @@ impl Default for Persistence {
             job_receiver: Mutex::new(Some(job_receiver)),
             saves: SaveTracker::default(),
             loading: LoadStatus::default(),
+            stored_offset: OnceLock::new(),
             aof: Aof::default(),
             needs_file_rewrite: AtomicBool::new(false),
             has_short_backlen: AtomicBool::new(false),

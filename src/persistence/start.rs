@@ -67,6 +67,9 @@ pub fn start(
     }
     // Set before any client is served.
     server.status.set_starting(true);
+    if has_aof || rdb_file.is_some() {
+        super::stored_offset::start_scan(server, has_aof);
+    }
     let rdb_bytes = || rdb_file.as_ref().map_or(0, file_len);
     let bytes_total =
         aof_startup.as_ref().and_then(|start| start.bytes()).unwrap_or_else(rdb_bytes);

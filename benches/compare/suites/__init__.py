@@ -1,8 +1,8 @@
 """The suites, in the order of the report."""
 
-from . import (breadth, bullmq, cache, closed_loop, cluster, feed, importing, json, latency,
-               memory, operations, probabilistic, search, search_shapes, sentinel, strong, tiered,
-               time_series, vector_set)
+from . import (breadth, bullmq, cache, closed_loop, cluster, feed, importing, json, large_cluster,
+               latency, memory, operations, probabilistic, search, search_shapes, sentinel, strong,
+               tiered, time_series, vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -15,6 +15,7 @@ SUITES = {
     "bullmq": bullmq.SUITE,
     "operations": operations.SUITE,
     "cluster": cluster.SUITE,
+    "large-cluster": large_cluster.SUITE,
     "strong": strong.SUITE,
     "sentinel": sentinel.SUITE,
     "import": importing.SUITE,

@@ -241,7 +241,8 @@ pub struct ShardNode {
 /// Returns the shards for CLUSTER SHARDS, in the order in which they were discovered.
 pub fn shards(cluster: &Cluster, viewer: Viewer) -> Vec<Shard> {
     let mut shards: Vec<Shard> = Vec::new();
-    for (key, node) in cluster.nodes().filter(|(_, node)| is_visible(node)) {
+    let is_server = |key| !cluster.is_observer || key != cluster.my_key();
+    for (key, node) in cluster.nodes().filter(|(key, node)| is_visible(node) && is_server(*key)) {
         let index = shards.iter().position(|shard| shard.id == node.shard).unwrap_or_else(|| {
             shards.push(Shard { id: node.shard, slots: Vec::new(), nodes: Vec::new() });
             shards.len() - 1

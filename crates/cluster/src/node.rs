@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::message::{NodeFlags, Ports};
+use super::message::{NodeFlags, Ports, Predecessor};
 use super::settings::{ClientAnnounce, Millis};
 use super::{NodeId, SlotSet};
 
@@ -67,7 +67,13 @@ pub struct Node {
     pub replica_of: Option<NodeKey>,
     pub repl_offset: u64,
     pub address: Address,
+    /// The address at which another node has answered, before it was cleared.
+    pub lost_address: Option<Box<Address>>,
     pub announce: ClientAnnounce,
+    /// The node has sent `announce` since the local node started.
+    pub has_announced: bool,
+    /// The predecessor of the local node, according to this node.
+    pub predecessor: Option<Predecessor>,
     pub created: Millis,
     /// When the outstanding ping was sent, or 0 if there is none.
     pub ping_sent: Millis,
@@ -112,7 +118,10 @@ impl Node {
             replica_of: None,
             repl_offset: 0,
             address: Address::default(),
+            lost_address: None,
             announce: ClientAnnounce::default(),
+            has_announced: false,
+            predecessor: None,
             created: now,
             ping_sent: 0,
             pong_received: 0,

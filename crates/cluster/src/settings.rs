@@ -57,6 +57,8 @@ pub struct ClusterSettings {
     pub blacklist_ttl: u64,
     /// `cluster-link-sendbuf-limit` in bytes; 0 means unlimited.
     pub link_buffer_max: usize,
+    /// This node is a member of a replication group.
+    pub is_group: bool,
 }
 
 /// `cluster-announce-*` and `availability-zone`. An empty string or 0 means not set.
@@ -105,6 +107,7 @@ impl Default for ClusterSettings {
             allow_replica_migration: true,
             blacklist_ttl: 60,
             link_buffer_max: 0,
+            is_group: false,
         }
     }
 }

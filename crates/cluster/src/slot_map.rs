@@ -158,8 +158,8 @@ pub struct SlotMap {
     preferred: EndpointType,
     /// Index into `nodes` for each slot.
     owners: Box<[u16]>,
-    /// The owner of each run of slots.
-    run_owners: Vec<u16>,
+    /// The nodes that own slots.
+    slot_owners: Vec<u16>,
     nodes: Vec<Endpoint>,
     myself: u16,
     /// This node if it is a primary, otherwise its primary.
@@ -171,30 +171,33 @@ pub struct SlotMap {
     /// Slots that this node owns and is not migrating or importing. Empty while the cluster is
     /// down.
     stable: SlotSet,
+    /// The map of [`Cluster::former_cluster`].
+    former: Option<Box<SlotMap>>,
 }
 
 impl SlotMap {
     pub fn from_cluster(cluster: &Cluster) -> SlotMap {
         let mut index: HashMap<NodeKey, u16> = HashMap::new();
         let mut nodes = Vec::new();
+        let mut owners: Box<[u16]> = vec![NO_OWNER; SLOTS.into()].into();
+        let mut slot_owners = Vec::new();
         for (key, node) in cluster.nodes() {
+            for (first, last) in node.slots.ranges() {
+                owners[usize::from(first)..=usize::from(last)].fill(nodes.len() as u16);
+            }
+            slot_owners.extend((!node.slots.is_empty()).then_some(nodes.len() as u16));
             index.insert(key, nodes.len() as u16);
             nodes.push(Endpoint::from_node(node));
         }
         let index_of = |key: NodeKey| index.get(&key).copied().unwrap_or(NO_OWNER);
-        let owners: Box<[u16]> =
-            (0..SLOTS).map(|slot| cluster.owner(slot).map_or(NO_OWNER, index_of)).collect();
         let open = |slots: &std::collections::BTreeMap<u16, NodeKey>| {
             slots.iter().map(|(slot, key)| (*slot, index_of(*key))).collect::<HashMap<u16, u16>>()
         };
         let (migrating, importing) = (open(cluster.migrating()), open(cluster.importing()));
         let myself = index_of(cluster.my_key());
-        let stable = |slot: &u16| {
-            cluster.is_ok()
-                && owners[*slot as usize] == myself
-                && !migrating.contains_key(slot)
-                && !importing.contains_key(slot)
-        };
+        let mut stable =
+            if cluster.is_ok() { cluster.myself().slots.clone() } else { SlotSet::new() };
+        migrating.keys().chain(importing.keys()).for_each(|slot| _ = stable.remove(*slot));
         let settings = cluster.settings();
         SlotMap {
             version: cluster.version(),
@@ -202,10 +205,11 @@ impl SlotMap {
             reads_when_down: settings.allow_reads_when_down,
             shard_pubsub_when_down: settings.allow_shard_publish_when_down,
             preferred: settings.preferred_endpoint,
-            stable: (0..SLOTS).filter(stable).collect(),
+            stable,
+            former: cluster.former_cluster().map(|it| Box::new(Self::from_cluster(it))),
             my_primary: index_of(cluster.primary_of(cluster.my_key())),
             incomplete: cluster.incomplete_slots().clone(),
-            run_owners: owners.chunk_by(u16::eq).map(|run| run[0]).collect(),
+            slot_owners,
             owners,
             nodes,
             myself,
@@ -221,12 +225,23 @@ impl SlotMap {
 
     /// Returns `true` if any slot has an owner, which may be another node or a failed one.
     pub fn has_assigned_slots(&self) -> bool {
-        self.owners.iter().any(|owner| *owner != NO_OWNER)
+        !self.slot_owners.is_empty()
     }
 
     /// Returns `true` if this node knows another node, in any role.
     pub fn has_other_nodes(&self) -> bool {
         self.nodes.len() > 1
+    }
+
+    /// Returns `true` if this node has been removed from a cluster, and has not joined another.
+    pub fn is_removed(&self) -> bool {
+        self.former.is_some()
+    }
+
+    /// Returns the owner of `slot` in the cluster from which this node was removed.
+    pub fn former_owner(&self, slot: u16) -> Option<&Endpoint> {
+        let former = self.former.as_ref()?;
+        former.nodes.get(usize::from(former.owners[usize::from(slot)]))
     }
 
     pub fn my_id(&self) -> &NodeId {
@@ -275,13 +290,12 @@ impl SlotMap {
 
     /// Returns the nodes that own slots.
     pub fn owner_ids(&self) -> HashSet<NodeId> {
-        let runs = self.owners.chunk_by(u16::eq);
-        runs.filter_map(|run| Some(self.nodes.get(usize::from(run[0]))?.id)).collect()
+        self.slot_owners.iter().map(|owner| self.nodes[usize::from(*owner)].id).collect()
     }
 
     /// Returns `true` unless [`SlotMap::owned_slots`] is empty.
     pub fn owns_slots(&self) -> bool {
-        self.owners.contains(&self.myself)
+        self.slot_owners.contains(&self.myself)
     }
 
     /// Returns the slots that this node owns, in any state of the cluster.
@@ -291,7 +305,7 @@ impl SlotMap {
 
     /// Returns the IP address and the client port of each other node that owns slots or is in `also`.
     pub fn other_owners(&self, also: &[NodeId], is_tls: bool) -> Vec<(String, u16)> {
-        let mut owners = self.run_owners.clone();
+        let mut owners = self.slot_owners.clone();
         owners.extend((0..).zip(&self.nodes).filter(|it| also.contains(&it.1.id)).map(|it| it.0));
         owners.compact_sort();
         owners.dedup();
@@ -335,7 +349,9 @@ impl SlotMap {
     fn route_slow(&self, slot: u16, access: Access) -> Route<'_> {
         let owner = self.owners[slot as usize];
         let Some(endpoint) = self.nodes.get(owner as usize) else {
-            return Route::DownError(DownError::Unbound);
+            return self
+                .former_owner(slot)
+                .map_or(Route::DownError(DownError::Unbound), Route::Moved);
         };
         if let Some(reason) = self.down_error(access) {
             return Route::DownError(reason);

@@ -115,9 +115,11 @@ impl SlotSet {
     /// Returns the maximal inclusive ranges of consecutive slots, in ascending order.
     pub fn ranges(&self) -> Vec<(u16, u16)> {
         let mut ranges: Vec<(u16, u16)> = Vec::new();
-        for (index, &byte) in self.bits.iter().enumerate() {
-            // A byte contains up to four ranges.
-            let (mut bits, mut offset) = (u32::from(byte), index as u16 * 8);
+        if self.is_empty() {
+            return ranges;
+        }
+        for (index, word) in self.bits.as_chunks().0.iter().enumerate() {
+            let (mut bits, mut offset) = (u64::from_le_bytes(*word), index as u16 * 64);
             while bits != 0 {
                 let skipped = bits.trailing_zeros();
                 let run = (bits >> skipped).trailing_ones();
@@ -127,7 +129,7 @@ impl SlotSet {
                     Some((_, last)) if *last + 1 == first => *last = end - 1,
                     _ => ranges.push((first, end - 1)),
                 }
-                (bits, offset) = (bits >> skipped >> run, end);
+                (bits, offset) = (bits.unbounded_shr(skipped + run), end);
             }
         }
         ranges

@@ -2,6 +2,7 @@
 //! epoch commands.
 
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_cluster::NodeId;
@@ -216,12 +217,15 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         consensus.check_removable(cluster.map().my_id())?;
     }
     prepare_to_leave_shard(cx)?;
-    let has_keys = has_keys(cx);
+    let (has_keys, had_peers) = (has_keys(cx), cluster.map().has_other_nodes());
     let was_replica = cluster.with(|cluster, now| {
         let was_replica = cluster.myself().is_replica();
         cluster.reset(now, hard, has_keys).map(|()| was_replica)
     })?;
     cx.server.end_term(true);
+    if had_peers {
+        disconnect_subscribers(cx);
+    }
     if let Some(Err(error)) = cx.server.consensus.get().map(|consensus| consensus.leave_cluster()) {
         tracing::warn!("CLUSTER RESET: {error}");
     }
@@ -234,6 +238,20 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     cx.reply.ok();
     Ok(())
+}
+
+/// Makes the clients that expect messages from other nodes subscribe elsewhere. In a cluster, the
+/// subscribers of shard channels are notified that their slots have moved.
+fn disconnect_subscribers(cx: &Cx<'_>) {
+    let has = |count: &AtomicU32| count.load(Ordering::Relaxed) > 0;
+    for client in cx.server.clients.list() {
+        if has(&client.channels)
+            || has(&client.patterns)
+            || has(&client.shard_channels) && cx.server.is_group()
+        {
+            cx.server.kill_client(&client);
+        }
+    }
 }
 
 /// With strong consistency, makes sure that this node cannot be elected in the shard that it leaves.

@@ -30,10 +30,10 @@ impl SlotsReplyCache {
     pub(super) fn get(
         &self,
         cluster: &Cluster,
+        version: u64,
         protocol: RespVersion,
         shards: Vec<Vec<SlotNode>>,
     ) -> SharedBytes {
-        let version = cluster.version();
         let mut cached = self.0.lock();
         cached.retain(|cached| cached.version == version);
         let hit =

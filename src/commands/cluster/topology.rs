@@ -216,9 +216,9 @@ fn replicas(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let (viewer, protocol) = (viewer(cx), cx.reply.version());
     let cache = &cx.server.service::<SlotsReplyCache>();
-    let reply = cluster(cx.server)?.with(|cluster, _| {
-        let shards = describe::slot_shards(cluster, viewer);
-        cache.get(cluster, protocol, shards)
+    let reply = cluster(cx.server)?.read(|cluster| {
+        let view = cluster.former_cluster().unwrap_or(cluster);
+        cache.get(view, cluster.version(), protocol, describe::slot_shards(view, viewer))
     });
     cx.reply.shared_raw(&reply);
     Ok(())
@@ -226,7 +226,8 @@ fn slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 
 fn shards(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let viewer = viewer(cx);
-    let shards = cluster(cx.server)?.with(|cluster, _| describe::shards(cluster, viewer));
+    let shards =
+        cluster(cx.server)?.read(|it| describe::shards(it.former_cluster().unwrap_or(it), viewer));
     cx.reply.array(shards.len());
     // Only Valkey reports the ID of a shard here.
     let has_id = !cx.identity().is_redis();

@@ -160,6 +160,7 @@ fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> Comman
         cx.reply.len_int(0);
         return Ok(());
     }
+    super::check_not_removed(cx, channel)?;
     let has_no_term = server.strong().is_some() && !server.engine.durable_offset.waits_for_commit();
     if !has_no_term {
         cx.ks.effects.log.push_message(cx.ks.db, [args.at(0), channel, payload]);

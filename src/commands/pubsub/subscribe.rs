@@ -145,6 +145,11 @@ fn add_subscriptions(
     if in_transaction && cx.client.flags.intersects(ClientFlags::PROXY) {
         return Err(CommandError::text(format!("{reply_kind} is not allowed here")));
     }
+    if let Err(error) = super::check_not_removed(cx, args.at(1)) {
+        // Many clients ignore this reply, and choose another node only when they reconnect.
+        cx.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, cx.can_block);
+        return Err(error);
+    }
     flush_pending_events(cx);
     for name in args.from(1).iter() {
         let info = cx.client.info.clone();

@@ -20,7 +20,7 @@ fn start_node() -> Server {
     start_node_from(&Server::binary())
 }
 
-fn options() -> Vec<&'static str> {
+pub(super) fn options() -> Vec<&'static str> {
     OPTIONS.split_whitespace().collect()
 }
 
@@ -28,7 +28,7 @@ fn start_node_from(binary: &Path) -> Server {
     Server::start_binary(binary, &options())
 }
 
-fn cluster_with_replicas() -> Vec<Server> {
+pub(super) fn cluster_with_replicas() -> Vec<Server> {
     form_with_replicas((0..6).map(|_| start_node()).collect())
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn kill(node: &Server) {
     kill_process(pid, Signal::KILL).expect("the signal should be delivered");
 }
 
-fn is_primary(node: &Server) -> bool {
+pub(super) fn is_primary(node: &Server) -> bool {
     node_text(node, "INFO replication").contains("role:master")
 }
 

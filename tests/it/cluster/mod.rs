@@ -1,6 +1,7 @@
 //! Clusters of real processes: membership, slots and failover.
 
 pub(crate) mod failover;
+mod healing;
 pub(crate) mod nodes;
 mod redis_cli;
 mod scan;

@@ -72,7 +72,9 @@ fn members_are_added_removed_and_replaced_with_the_tools() {
     fail(&format!("add-node {second} {} --shards 1", address(&group.nodes[new])), "one shard");
     succeed(&format!("add-node {second} {}", address(&group.nodes[new])));
     succeed(&format!("remove-node {second} {first}"));
-    assert!(group.call(0, "GET key").starts_with("-MASTERDOWN "));
+    for command in ["GET key", "PUBLISH news lost", "SUBSCRIBE news"] {
+        assert!(group.call(0, command).starts_with("-MASTERDOWN "), "{command}");
+    }
     assert_eq!(group.call(group.wait_for_primary(&[1, 2, 3]), "GET key"), "\"value\"");
 
     // A member that has lost its disk returns by itself, under a new ID.

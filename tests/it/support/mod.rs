@@ -558,7 +558,11 @@ impl Client {
         self.input.drain(..self.consumed);
         self.consumed = 0;
         let mut chunk = [0; 16 * 1024];
-        let length = self.stream.read(&mut chunk)?;
+        let length = match self.stream.read(&mut chunk) {
+            // With a receive timeout, Linux does not restart the call after a stop or a signal.
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(()),
+            result => result?,
+        };
         if length == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

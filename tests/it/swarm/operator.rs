@@ -141,7 +141,10 @@ impl<'a> Operator<'a> {
             77..80 if has(Feature::Replicas) => {
                 deployment.wait_for_copies();
                 let (replica, _) = *deployment.replicas().choose(&mut self.rng).expect("some");
-                restart_replica(deployment, replica, self.rng.random());
+                match self.plan.is_cluster() && self.rng.random_bool(0.3) {
+                    true => replace_replica(deployment),
+                    false => restart_replica(deployment, replica, self.rng.random()),
+                }
             }
             80..90 if has(Feature::KeyMigration) => {
                 let group = self.rng.random_range(0..self.plan.groups);
@@ -374,4 +377,29 @@ fn restart_replica(deployment: &mut Deployment<'_>, replica: usize, loses_files:
         _ = std::fs::remove_dir_all(server.dir().join("appendonlydir"));
     }
     deployment.start_again(replica);
+}
+
+/// Restarts a replica of a cluster without any of its files. It must find its shard by itself.
+fn replace_replica(deployment: &mut Deployment<'_>) {
+    deployment.wait_until_stable();
+    let (replica, primary) = deployment.replicas()[0];
+    let (port, old) = (deployment.port(replica), deployment.cluster_id(replica));
+    println!("  lost directory (port {port})");
+    deployment.servers[replica].kill();
+    for entry in std::fs::read_dir(deployment.servers[replica].dir()).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        if !path.ends_with("server.log") {
+            let removed = std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path));
+            removed.expect("the directory is writable");
+        }
+    }
+    deployment.start_again(replica);
+    call_once(port, &format!("CLUSTER MEET 127.0.0.1 {}", deployment.port(primary)));
+    for server in &deployment.servers {
+        eventually(|| {
+            let nodes = text(&call_once(server.port, "CLUSTER NODES").expect("the server runs"));
+            if nodes.contains(&old) { Err(format!("{old} remains:\n{nodes}")) } else { Ok(()) }
+        });
+    }
+    deployment.wait_until_stable();
 }

@@ -277,9 +277,16 @@ fn decode_extension(
         6 => port().map(Extension::ClientPort),
         7 => port().map(Extension::ClientTlsPort),
         8 => text().map(Extension::AvailabilityZone),
+        super::PREDECESSOR_EXTENSION => Some(Extension::Predecessor(decode_predecessor(data))),
         _ => None,
     };
     Ok(known.unwrap_or_else(|| Extension::Unknown { kind, data: data.to_vec() }))
+}
+
+fn decode_predecessor(data: &[u8]) -> Option<super::Predecessor> {
+    let ([node, shard], rest) = data.as_chunks::<{ NodeId::LEN }>() else { return None };
+    let (node, shard) = (NodeId::parse(node)?, NodeId::parse(shard)?);
+    Some(super::Predecessor { node, shard, has_failed: *rest.first()? != 0 })
 }
 
 /// Decodes the body of a PUBLISH, PUBLISHSHARD or MODULE message, with either kind of header.

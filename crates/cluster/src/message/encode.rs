@@ -155,6 +155,14 @@ fn put_extension(out: &mut Vec<u8>, extension: &Extension) {
             text(out, zone);
             8
         }
+        Extension::Predecessor(predecessor) => {
+            if let Some(predecessor) = predecessor {
+                out.extend_from_slice(predecessor.node.as_bytes());
+                out.extend_from_slice(predecessor.shard.as_bytes());
+                out.push(predecessor.has_failed.into());
+            }
+            super::PREDECESSOR_EXTENSION
+        }
         Extension::Unknown { kind, data } => {
             out.extend_from_slice(data);
             *kind

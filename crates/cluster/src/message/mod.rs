@@ -39,6 +39,8 @@ const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;
 /// Set in `type` if the header is light.
 const LIGHT: u16 = 0x8000;
+/// The type of [`Extension::Predecessor`]. Redis and Valkey number theirs from 0.
+const PREDECESSOR_EXTENSION: u16 = u16::MAX;
 /// Size of an address field, including the terminating NUL.
 const IP_LEN: usize = 46;
 
@@ -169,8 +171,9 @@ bitflags! {
         const FORCE_ACK = 1 << 1;
         /// The sender supports ping extensions, even if this message has none.
         const EXTENSIONS = 1 << 2;
-        /// The sender is loading its data at startup, so its offset is meaningless. A Tsubame
-        /// extension: Redis and Valkey ignore unknown flags.
+        /// The sender is loading its data at startup, so its offset is meaningless. With
+        /// `RECOVERING`, the offset is the end of its files. A Tsubame extension: Redis and Valkey
+        /// ignore unknown flags.
         const LOADING = 1 << 7;
         /// The sender is a restarted primary that does not serve until it knows that no replica has
         /// more data. A Tsubame extension, like `LOADING`.
@@ -209,11 +212,23 @@ pub enum Extension {
     ClientPort(u16),
     ClientTlsPort(u16),
     AvailabilityZone(String),
+    /// The predecessor of the *receiver*, if it has one. A Tsubame extension, which is not sent to
+    /// Redis or Valkey. Its data is empty, or two IDs and one byte for `has_failed`.
+    Predecessor(Option<Predecessor>),
     /// An extension of an unknown type or with invalid data.
     Unknown {
         kind: u16,
         data: Vec<u8>,
     },
+}
+
+/// A node whose name a new, empty node has taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Predecessor {
+    pub node: NodeId,
+    pub shard: NodeId,
+    /// It has been silent for the node timeout. Until then, it may only share the name.
+    pub has_failed: bool,
 }
 
 /// The type of a heartbeat. PING, PONG and MEET have the same body.

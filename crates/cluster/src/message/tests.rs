@@ -225,6 +225,10 @@ fn any_extension() -> impl Strategy<Value = Extension> {
         any::<u16>().prop_map(Extension::ClientPort),
         any::<u16>().prop_map(Extension::ClientTlsPort),
         text().prop_map(Extension::AvailabilityZone),
+        proptest::option::of((any_id(), any_id(), any::<bool>())).prop_map(|fields| {
+            let build = |(node, shard, has_failed)| super::Predecessor { node, shard, has_failed };
+            Extension::Predecessor(fields.map(build))
+        }),
         (9..u16::MAX, proptest::collection::vec(any::<[u8; 8]>(), 0..5))
             .prop_map(|(kind, data)| Extension::Unknown { kind, data: data.concat() }),
     ]

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use super::replacement::Placement;
 use super::{Authority, Cluster, SlotHandoff};
 use crate::message::{Body, NodeFlags};
 use crate::node::{Address, NodeKey};
@@ -464,7 +465,8 @@ impl Cluster {
         }
         // With strong consistency, the other nodes never accept a removed ID again.
         let hard = hard || self.is_managed();
-        self.authority = Authority::Gossip;
+        self.start_observer();
+        (self.authority, self.placement) = (Authority::Gossip, Placement::Fixed);
         self.set_primary_role(me);
         self.transfers.migrating.clear();
         self.transfers.importing.clear();

@@ -20,6 +20,9 @@ impl Cluster {
     pub fn tick(&mut self, now: Millis) {
         self.now = now;
         self.pacing.ticks += 1;
+        if let Some(observer) = &mut self.observer {
+            observer.tick(now);
+        }
         self.check_isolation();
         self.close_links_over_limit();
         let keys: Vec<NodeKey> = self.nodes.keys().copied().collect();
@@ -106,6 +109,7 @@ impl Cluster {
                 let lacks_inbound =
                     node.inbound.is_none() && elapsed(node.inbound_closed_at) > timeout;
                 if lacks_inbound
+                    && !self.is_observer
                     && !node.has_flag(excluded)
                     && elapsed(node.meet_sent) > timeout
                     && node.has_flag(NodeFlags::LIGHT_MODULE)
@@ -176,7 +180,9 @@ impl Cluster {
             interval => interval,
         };
         // A pong time learned from gossip is not enough: `writable_until` needs direct contact.
-        let last_contact = match self.myself().is_voting() && node.is_voting() {
+        // So does an observer, because no node announces its changes to it.
+        let needs_contact = self.is_observer || node.is_voting() && self.myself().is_voting();
+        let last_contact = match needs_contact {
             true => node.pong_received.min(node.data_received),
             false => node.pong_received,
         };

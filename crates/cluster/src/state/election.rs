@@ -51,6 +51,10 @@ pub struct ReplState {
     pub has_aof: bool,
     /// The search indexes of the loaded data are being built. A coordinated failover waits for that.
     pub is_indexing: bool,
+    /// An atomic slot migration to this node is running.
+    pub is_importing: bool,
+    /// The offset at which the files that are loaded at startup end, once it is known.
+    pub stored_offset: Option<u64>,
 }
 
 /// The replication role that the cluster assigns to this node.
@@ -131,6 +135,7 @@ impl Cluster {
             self.primary.has_lost_data = false;
         }
         self.data.has_shard_data |= self.is_ok() && self.myself().is_voting();
+        self.record_stream_progress(&repl);
         self.repl = repl;
         self.record_loaded_offset();
     }
@@ -193,7 +198,8 @@ impl Cluster {
         }
         let (now, timeout) = (self.now, self.election_timeout());
         let is_manual = self.is_manual_failover_ready();
-        if !is_manual && !self.primary.has_lost_data && self.is_data_too_old() {
+        let has_restarted = self.replaces_restarted_primary();
+        if !is_manual && !has_restarted && self.is_data_too_old() {
             self.log_cant_failover(CantFailoverReason::DataAge);
             return;
         }
@@ -249,8 +255,7 @@ impl Cluster {
             if let Some(election) = &mut self.failover.election {
                 // Back off, because the voters may just be slow. Cap the delay after a primary
                 // restart, when they may return at any moment.
-                let max_timeout =
-                    if self.primary.has_lost_data { TIMEOUT_MIN } else { Millis::MAX };
+                let max_timeout = if has_restarted { TIMEOUT_MIN } else { Millis::MAX };
                 election.split_vote_timeout = (2 * split_vote_timeout).min(max_timeout);
             }
         } else if is_expired {
@@ -282,9 +287,16 @@ impl Cluster {
     fn primary_to_replace(&self) -> Option<NodeKey> {
         let primary = self.myself().replica_of.filter(|_| self.authority == Authority::Gossip)?;
         let has_failed = (self.node(primary).has_flag(NodeFlags::FAIL)
-            || self.primary.has_lost_data)
+            || self.replaces_restarted_primary())
             && !self.settings.replica_no_failover;
         (has_failed || self.is_manual_failover_ready()).then_some(primary)
+    }
+
+    /// Returns `true` if the primary must be replaced although it answers.
+    fn replaces_restarted_primary(&self) -> bool {
+        let has_siblings = |primary| self.siblings(primary).next().is_some();
+        let delay = if self.myself().replica_of.is_some_and(has_siblings) { DELAY } else { 0 };
+        self.primary.has_lost_data || self.is_primary_load_overdue(delay)
     }
 
     /// Returns `true` if this replica has been disconnected for too long to fail over. The node
@@ -309,7 +321,9 @@ impl Cluster {
     /// is meaningless and could get it elected with the wrong data.
     pub(super) fn data_offset(&self) -> u64 {
         match self.last_data_contact() {
-            _ if self.myself().is_primary() => self.recovered_offset().unwrap_or(self.repl.offset),
+            _ if self.myself().is_primary() => {
+                self.recovered_offset().or(self.loading_offset()).unwrap_or(self.repl.offset)
+            }
             None => 0,
             // Other replicas must not wait for one that cannot be elected. A restarted primary
             // must: this replica may have the only copy of the data.
@@ -362,14 +376,14 @@ impl Cluster {
             self.now.saturating_sub(node.data_received) < self.settings.node_timeout
         };
         let is_up = |node: &super::Node| {
-            !node.has_flag(unreachable) || self.primary.has_lost_data && is_responsive(node)
+            !node.has_flag(unreachable) || self.replaces_restarted_primary() && is_responsive(node)
         };
         let voters = self.nodes.values().filter(|node| node.is_voting() && is_up(node));
         let mine = self.myself().shard;
         // Manual failovers and restarts also affect several shards at once.
         let has_rivals = || {
             self.is_manual_failover_ready()
-                || self.primary.has_lost_data
+                || self.replaces_restarted_primary()
                 || self.shards_awaiting_failover().any(|shard| shard != mine)
         };
         voters.count() >= self.quorum() && has_rivals()
@@ -444,7 +458,7 @@ impl Cluster {
             .collect();
         let mut message = self.build_message(Body::FailoverAuthRequest);
         if let Some(header) = &mut message.header
-            && (self.is_manual_failover_ready() || self.primary.has_lost_data)
+            && (self.is_manual_failover_ready() || self.replaces_restarted_primary())
         {
             header.message_flags = header.message_flags.union(MessageFlags::FORCE_ACK);
         }

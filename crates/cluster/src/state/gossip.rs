@@ -40,6 +40,13 @@ impl Cluster {
 
     fn message_flags(&self) -> MessageFlags {
         match () {
+            () if self.loading_offset().is_some() => {
+                MessageFlags::LOADING | MessageFlags::RECOVERING
+            }
+            // A primary that has finished loading during the election must wait for its result.
+            () if self.failover.promotion_epoch.is_some() && self.primary.is_recovering => {
+                MessageFlags::LOADING
+            }
             // No clients are served yet, so there is nothing to pause.
             () if self.repl.is_loading => MessageFlags::LOADING,
             () if self.has_paused() => {
@@ -64,7 +71,8 @@ impl Cluster {
             }
         }
         let gossip = self.pick_gossip(receiver);
-        let extensions = if supports_extensions { self.build_extensions() } else { Vec::new() };
+        let extensions =
+            if supports_extensions { self.build_extensions(receiver) } else { Vec::new() };
         let mut message = self.build_message(Body::Heartbeat {
             heartbeat_kind,
             gossip,
@@ -147,7 +155,7 @@ impl Cluster {
         }
     }
 
-    fn build_extensions(&mut self) -> Vec<Extension> {
+    fn build_extensions(&mut self, receiver: Option<NodeKey>) -> Vec<Extension> {
         self.drop_expired_blacklist();
         let (me, now) = (self.myself(), self.now_seconds());
         let ClientAnnounce {
@@ -178,7 +186,11 @@ impl Cluster {
             ttl: expire.saturating_sub(now),
         });
         let shard = Extension::ShardId(me.shard);
-        announced.into_iter().flatten().chain(forgotten).chain([shard]).collect()
+        let receiver = receiver.and_then(|key| self.nodes.get(&key));
+        let predecessor = receiver
+            .filter(|node| self.reports_predecessor_to(node))
+            .map(|node| Extension::Predecessor(self.predecessor_of(node)));
+        announced.into_iter().flatten().chain(forgotten).chain([shard]).chain(predecessor).collect()
     }
 
     /// Processes the gossip section of a heartbeat. Gossip from an unknown node is trusted only in
@@ -285,12 +297,19 @@ impl Cluster {
                 Extension::ForgottenNode { node, ttl } => {
                     self.process_forgotten_node(sender, node, *ttl);
                 }
+                Extension::Predecessor(_) => {}
                 Extension::Unknown { kind, .. } => {
                     // Every heartbeat of Redis 8 has one.
                     tracing::debug!("Received unknown extension type {kind}");
                 }
             }
         }
+        // Until it knows that we support extensions, a node that has them sends none.
+        if extensions.is_empty() && !self.node(sender).is_foreign {
+            return;
+        }
+        self.node_mut(sender).has_announced = true;
+        self.record_predecessor(sender, extensions);
         if self.node(sender).announce != announce {
             self.node_mut(sender).announce = announce;
             self.request_save(false);

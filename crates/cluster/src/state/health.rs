@@ -1,6 +1,7 @@
 //! Computes the cluster state (`ok` or `fail`), which determines whether this node serves clients.
 
 use super::Cluster;
+use crate::SLOTS;
 use crate::message::NodeFlags;
 use crate::settings::Millis;
 
@@ -150,13 +151,11 @@ impl Cluster {
         self.health.size = size;
 
         let mut reason = None;
-        let is_uncovered = |owner: &Option<_>| match owner {
-            Some(key) => self.node(*key).has_flag(NodeFlags::FAIL),
-            None => true,
-        };
+        let working = voting().filter(|node| !node.has_flag(NodeFlags::FAIL));
+        let is_covered = working.map(|node| node.slots.len()).sum::<u16>() == SLOTS;
         // With consensus, each shard decides by its leases whether it can serve.
         let needs_coverage = self.settings.require_full_coverage && !self.is_managed();
-        if needs_coverage && self.slots.owners.iter().any(is_uncovered) {
+        if needs_coverage && !is_covered {
             reason = Some(DownReason::NotFullCoverage);
         }
         if reachable < size / 2 + 1 && !self.is_managed() {

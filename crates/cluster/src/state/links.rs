@@ -75,6 +75,9 @@ impl Cluster {
     /// Handles the completion of an [`Output::Connect`].
     pub fn on_connected(&mut self, now: Millis, link: LinkId) {
         self.now = now;
+        if let Some(observer) = self.observer_of(link) {
+            return observer.on_connected(now, link);
+        }
         let Some(state) = self.links.get_mut(&link) else {
             return; // We closed the link in the meantime.
         };
@@ -88,6 +91,9 @@ impl Cluster {
     /// Handles a connection that failed or was closed. Links that we closed are not reported.
     pub fn on_closed(&mut self, now: Millis, link: LinkId) {
         self.now = now;
+        if let Some(observer) = self.observer_of(link) {
+            return observer.on_closed(now, link);
+        }
         let Some(state) = self.detach_link(link) else {
             return;
         };
@@ -109,7 +115,7 @@ impl Cluster {
     }
 
     pub fn link(&self, link: LinkId) -> Option<&Link> {
-        self.links.get(&link)
+        self.links.get(&link).or_else(|| self.observer.as_ref()?.link(link))
     }
 
     /// Returns the memory used by all links, including their queued output.

@@ -26,12 +26,15 @@ mod faults;
 mod gossip;
 mod health;
 mod links;
+mod loading;
 mod manual;
 mod nodes;
+mod observer;
 mod orphans;
 mod persist;
 mod publish;
 mod receive;
+mod replacement;
 mod restart;
 mod slots;
 mod stats;
@@ -178,6 +181,7 @@ struct PrimaryState {
     is_serving: bool,
     /// It has restarted and is waiting to learn whether a replica has more data.
     is_recovering: bool,
+    load: loading::PrimaryLoad,
 }
 
 /// The failover in which this node takes part.
@@ -197,6 +201,8 @@ struct FailoverState {
 struct Pacing {
     ticks: u64,
     pings_sent: u64,
+    /// The number of observers that have been started.
+    observers: u64,
     /// The earliest time for the next warning about a node without consensus support.
     next_refusal_warning: Millis,
 }
@@ -232,6 +238,10 @@ pub struct Cluster {
     failover: FailoverState,
     primary: PrimaryState,
     data: DataState,
+    placement: replacement::Placement,
+    /// See [`Cluster::former_cluster`].
+    observer: Option<Box<Cluster>>,
+    pub(crate) is_observer: bool,
     pacing: Pacing,
     deferred: DeferredActions,
     outputs: Vec<Output>,
@@ -293,10 +303,15 @@ impl Cluster {
                 is_promotable: true,
                 has_aof: false,
                 is_indexing: false,
+                is_importing: false,
+                stored_offset: None,
             },
             failover: FailoverState::default(),
             primary: PrimaryState::default(),
             data: DataState::default(),
+            placement: replacement::Placement::default(),
+            observer: None,
+            is_observer: false,
             pacing: Pacing::default(),
             deferred: DeferredActions::default(),
             outputs: Vec::new(),
@@ -436,7 +451,9 @@ impl Cluster {
         self.check_recovery();
         self.check_manual_failover();
         self.run_election();
-        if std::mem::take(&mut self.deferred.update_state) {
+        self.replace_predecessor();
+        self.flush_observer();
+        if std::mem::take(&mut self.deferred.update_state) && !self.is_observer {
             self.update_health();
         }
         if std::mem::take(&mut self.deferred.broadcast_pong) {

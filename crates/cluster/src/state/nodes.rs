@@ -147,7 +147,7 @@ impl Cluster {
         self.repl.data_age = None;
         self.set_shard(me, shard);
         (self.failover.promotion_epoch, self.primary.has_lost_data) = (None, false);
-        self.primary.is_recovering = false;
+        (self.primary.is_recovering, self.primary.load) = Default::default();
         self.data.has_shard_data &= is_same_shard;
         self.health.last_isolated = None; // This node now knows its successor.
         self.failover.election = None;

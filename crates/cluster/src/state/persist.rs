@@ -19,6 +19,17 @@ impl Cluster {
         seed: u64,
         now: Millis,
     ) -> Cluster {
+        let cluster = Self::restore(conf, settings, seed, now);
+        tracing::info!("Node configuration loaded, I'm {}", cluster.myself().id);
+        cluster
+    }
+
+    pub(super) fn restore(
+        conf: &NodesConf,
+        settings: Arc<ClusterSettings>,
+        seed: u64,
+        now: Millis,
+    ) -> Cluster {
         let mut cluster = Cluster::empty(settings, seed, now);
         cluster.current_epoch = conf.current_epoch;
         cluster.removed.clone_from(&conf.removed);
@@ -38,7 +49,6 @@ impl Cluster {
         cluster.health.had_slots = !cluster.myself().slots.is_empty();
         cluster.repl.is_loading = true; // Until the server reports otherwise.
         cluster.start_recovery(conf);
-        tracing::info!("Node configuration loaded, I'm {}", cluster.myself().id);
         cluster.apply_announce_settings(None);
         cluster
     }

@@ -21,6 +21,9 @@ impl Cluster {
     /// Handles a message that was `len` bytes long on the wire.
     pub fn on_message(&mut self, now: u64, link: LinkId, len: usize, message: &Message) {
         self.now = now;
+        if let Some(observer) = self.observer_of(link) {
+            return observer.on_message(now, link, len, message);
+        }
         self.count_received(message.body.kind(), len);
         if !self.links.contains_key(&link) {
             return; // We closed the link while the message was in flight.
@@ -261,6 +264,7 @@ impl Cluster {
         }
         self.process_gossip(sender, message.gossip, message.invalid_gossip);
         self.process_extensions(sender, message.extensions);
+        self.forget_predecessors(sender, header.message_flags.intersects(MessageFlags::LOADING));
     }
 
     /// Learns this node's IP address from the local address of an inbound link. A MEET always
@@ -391,11 +395,13 @@ impl Cluster {
             let node = self.node_mut(peer);
             tracing::info!("PONG contains mismatching sender ID. About node {node}");
             node.flags.set(NodeFlags::NOADDR, true);
-            node.address = Address::default();
+            node.lost_address = Some(Box::new(std::mem::take(&mut node.address)));
+            let last_seen = node.data_received.max(node.created);
             self.close_link(link);
-            // If another known node has this address now, the two have only moved and neither has
-            // failed.
-            let has_moved = self.find(&header.sender).is_some();
+            // If a node that ran beside it has this address now, the two have only moved and
+            // neither has failed.
+            let has_moved =
+                self.find(&header.sender).is_some_and(|key| self.node(key).created <= last_seen);
             if !has_moved && !self.node(peer).has_flag(NodeFlags::FAIL) {
                 self.mark_failed(peer);
                 self.broadcast_fail(peer);

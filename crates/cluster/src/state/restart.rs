@@ -114,6 +114,12 @@ impl Cluster {
         Some(self.data.recovery.as_ref()?.loaded?.1)
     }
 
+    /// Returns the offset that this recovering node will have loaded, if it is known in advance.
+    pub(super) fn loading_offset(&self) -> Option<u64> {
+        let recovery = self.data.recovery.as_ref().filter(|it| it.loaded.is_none())?;
+        Some(self.repl.stored_offset?.min(recovery.recovery_offset.unwrap_or(u64::MAX)))
+    }
+
     /// Returns the flags that announce the recovery in bus messages.
     pub(super) fn recovery_flags(&self) -> Option<MessageFlags> {
         Some(match self.data.recovery.as_ref()?.loaded {
@@ -138,7 +144,7 @@ impl Cluster {
 
     /// Asks the other nodes of the shard for their current offsets.
     pub(super) fn ping_shard_peers(&mut self) {
-        if self.recovered_offset().is_none() {
+        if self.recovered_offset().or(self.loading_offset()).is_none() {
             return;
         }
         let idle = self.shard_peers().filter(|(_, node)| node.ping_sent == 0);
@@ -244,7 +250,11 @@ impl Cluster {
     /// Compares the offset in a message from our primary with our own.
     pub(super) fn check_primary_offset(&mut self, sender: NodeKey, link: LinkId, header: &Header) {
         let (flags, offset) = (header.message_flags, header.repl_offset);
-        if self.myself().replica_of != Some(sender) || flags.intersects(MessageFlags::LOADING) {
+        if self.myself().replica_of != Some(sender) {
+            return;
+        }
+        self.check_primary_load(sender, link, header);
+        if flags.intersects(MessageFlags::LOADING) {
             return;
         }
         self.primary.is_serving = header.cluster_ok;

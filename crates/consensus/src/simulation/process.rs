@@ -105,7 +105,8 @@ impl Process {
         let runtime =
             Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let _guard = runtime.enter();
-        let cluster = Arc::new(open_cluster(setup.priority_zero == Some(address.machine)));
+        let cluster =
+            Arc::new(open_cluster(setup.priority_zero == Some(address.machine), setup.is_group));
         cluster.save(true).ok()?;
         let server = Arc::new(Server::new(setup, cluster.clone(), address.clone()));
         let group = GroupOptions { name: "group".into(), size: setup.nodes, sentinel_port: 0 };
@@ -169,11 +170,12 @@ impl Drop for Process {
     }
 }
 
-fn open_cluster(replica_no_failover: bool) -> ClusterHandle {
+fn open_cluster(replica_no_failover: bool, is_group: bool) -> ClusterHandle {
     let settings = Arc::new(ClusterSettings {
         port: PORT,
         node_timeout: TIMEOUT_MS,
         replica_no_failover,
+        is_group,
         ..ClusterSettings::default()
     });
     let (path, seed, now) = (Path::new(NODES_FILE), env::random(), env::monotonic_ms());

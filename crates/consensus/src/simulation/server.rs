@@ -415,6 +415,8 @@ impl BusHost for Server {
             is_loading: false,
             is_promotable: is_primary || !data.has_aof_error,
             is_indexing: false,
+            is_importing: false,
+            stored_offset: None,
             has_aof: self.setup.persistence != Persistence::None,
         }
     }

@@ -29,7 +29,7 @@ pub(super) fn is_primary(sim: &Simulation, node: usize) -> bool {
     sim_node.cluster.myself().is_voting() && sim_node.primary_port.is_none()
 }
 
-fn is_healthy(sim: &Simulation) -> bool {
+pub(super) fn is_healthy(sim: &Simulation) -> bool {
     sim.has_converged() && sim.live_nodes().all(|node| sim.nodes[node].cluster.is_ok())
 }
 
@@ -769,7 +769,7 @@ fn primary_that_restarts_empty_is_replaced_by_the_best_replica() {
 
 /// Its files may contain data that no replica has.
 #[test]
-fn restarted_primary_is_not_replaced_while_loading() {
+fn restarted_primary_is_not_replaced_during_a_short_load() {
     with_seeds(10, |sim| {
         let mut sim = with_replicas(sim, 1);
         sim.kill(0);

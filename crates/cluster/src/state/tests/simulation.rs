@@ -67,6 +67,8 @@ pub(super) struct Simulation {
     pub(super) blocked_pairs: BTreeSet<(usize, usize)>,
     /// Nodes that receive messages but whose own messages are dropped.
     pub(super) muted: BTreeSet<usize>,
+    /// Each new node announces a hostname of its own.
+    pub(super) has_hostnames: bool,
     ends: BTreeMap<LinkEnd, LinkEnd>,
     /// The last message for each (receiver, sender) pair.
     last_messages: BTreeMap<(usize, usize), ReceivedMessage>,
@@ -88,6 +90,7 @@ impl Simulation {
             partition: BTreeSet::new(),
             blocked_pairs: BTreeSet::new(),
             muted: BTreeSet::new(),
+            has_hostnames: false,
             ends: BTreeMap::new(),
             last_messages: BTreeMap::new(),
             last_arrival: BTreeMap::new(),
@@ -103,6 +106,9 @@ impl Simulation {
             node_timeout: 2000,
             ..ClusterSettings::default()
         };
+        if self.has_hostnames {
+            settings.announce.client.hostname = format!("node-{index}");
+        }
         change(&mut settings);
         let cluster = Cluster::new(Arc::new(settings.clone()), self.rng.random(), self.now);
         let saved = cluster.nodes_conf();
@@ -178,6 +184,14 @@ impl Simulation {
         sim_node.cluster =
             Cluster::load(&sim_node.saved, Arc::new(sim_node.settings.clone()), seed, self.now);
         self.flush(node);
+    }
+
+    /// Restarts a node without its configuration and its data.
+    pub(super) fn restart_empty(&mut self, node: usize) {
+        let settings = Arc::new(self.nodes[node].settings.clone());
+        self.nodes[node].saved = Cluster::new(settings, self.rng.random(), self.now).nodes_conf();
+        self.nodes[node].offset = 0;
+        self.restart(node);
     }
 
     pub(super) fn run(&mut self, duration: Millis) {
@@ -322,6 +336,8 @@ impl Simulation {
             is_promotable: sim_node.is_promotable,
             has_aof: sim_node.has_aof,
             is_indexing: false,
+            is_importing: false,
+            stored_offset: Some(sim_node.offset),
         };
         sim_node.cluster.set_repl_state(repl_state);
     }
