@@ -46,6 +46,8 @@ pub struct ClusterHandle {
     has_backpressure: AtomicBool,
     /// The queued messages, which must not cause eviction. Set under the lock of `shared`.
     queue_memory: TemporaryMemory,
+    /// `queue_memory` is not zero.
+    has_long_queue: AtomicBool,
     /// The [`Ticks`] value at which this node stops accepting writes.
     writable_until: AtomicU64,
     ticks: Ticks,
@@ -123,6 +125,7 @@ impl ClusterHandle {
             exits_on_save_error: AtomicBool::new(false),
             has_backpressure: AtomicBool::new(false),
             queue_memory: TemporaryMemory::default(),
+            has_long_queue: AtomicBool::new(false),
             writable_until: AtomicU64::new(0),
             ticks: Ticks::new(),
             clock,
@@ -194,6 +197,7 @@ impl ClusterHandle {
     /// Excludes the queues from `maxmemory`. Returns the size of the longest one.
     fn exclude_queues(&self, cluster: &Cluster) -> usize {
         let bytes = cluster.longest_queue_bytes();
+        self.has_long_queue.store(bytes >= EXCLUSION_STEP_BYTES, Ordering::Relaxed);
         // The allocator rounds a size up by at most a quarter.
         self.queue_memory.set((bytes - bytes % EXCLUSION_STEP_BYTES) / 4 * 5);
         bytes
@@ -279,7 +283,9 @@ impl ClusterHandle {
         self.apply(f);
         let mut shared = self.shared.lock();
         self.set_write_deadline(shared.cluster.writable_until(), (self.clock)().steady);
-        self.exclude_queues(&shared.cluster);
+        if self.has_long_queue.load(Ordering::Relaxed) {
+            self.exclude_queues(&shared.cluster);
+        }
         std::mem::take(&mut shared.outputs)
     }
 

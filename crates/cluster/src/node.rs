@@ -72,8 +72,8 @@ pub struct Node {
     pub announce: ClientAnnounce,
     /// The node has sent `announce` since the local node started.
     pub has_announced: bool,
-    /// The predecessor of the local node, according to this node.
-    pub predecessor: Option<Predecessor>,
+    /// The predecessor of the local node, according to the last report of this node, if any.
+    pub predecessor: Option<Option<Predecessor>>,
     pub created: Millis,
     /// When the outstanding ping was sent, or 0 if there is none.
     pub ping_sent: Millis,

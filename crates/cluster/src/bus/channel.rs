@@ -17,6 +17,9 @@ use super::auth::{self, AuthError, AuthPolicy, Direction, PAYLOAD_BYTES_MAX, Rec
 /// Peers retry several times a second, so failures are logged as warnings only this often.
 const WARNING_INTERVAL_MS: u64 = 10_000;
 
+/// The room that is made for a message before its bytes arrive. A heartbeat fits into it.
+const RESERVED_BYTES_MAX: usize = 16 << 10;
+
 /// The current authentication settings. They change with CONFIG SET.
 pub type PolicyWatch = watch::Receiver<Arc<AuthPolicy>>;
 
@@ -132,7 +135,10 @@ impl Reader {
             if let Some(incoming) = &mut self.incoming {
                 let record = Record::read(&mut self.stream, PAYLOAD_BYTES_MAX).await?;
                 self.buffer = incoming.open(&self.policy.borrow(), record)?;
-            } else if (&mut self.stream).take(missing as u64).read_to_end(bytes).await? < missing {
+                continue;
+            }
+            bytes.reserve(missing.min(RESERVED_BYTES_MAX));
+            if (&mut self.stream).take(missing as u64).read_buf(bytes).await? == 0 {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
         }

@@ -205,7 +205,7 @@ impl Bus {
         let handle = self.handle.clone();
         let host = &self.host;
         let repl_state = self.host.repl_state();
-        let mut accepted = Vec::new();
+        let (mut accepted, mut closed) = (Vec::new(), Vec::new());
         let outputs = handle.with_outputs(|cluster, now| {
             cluster.set_repl_state(repl_state);
             for event in events {
@@ -222,7 +222,10 @@ impl Bus {
                     Event::Message { link, len, message } => {
                         cluster.on_message(now, link, len, &message);
                     }
-                    Event::Closed(link) => cluster.on_closed(now, link),
+                    Event::Closed(link) => {
+                        cluster.on_closed(now, link);
+                        closed.push(link);
+                    }
                     Event::Rpc(stream) => host.accept_rpc(*stream),
                 }
             }
@@ -233,6 +236,7 @@ impl Bus {
                 cluster.tick(now);
             }
         });
+        closed.iter().for_each(|link| drop(self.links.remove(link)));
         for (link, channel) in accepted {
             self.open_link(link, |events, handle, send_queue| {
                 tokio::spawn(link::serve(link, channel, events, handle, send_queue)).abort_handle()
@@ -241,7 +245,6 @@ impl Bus {
         for output in outputs {
             self.perform(output).await;
         }
-        self.links.retain(|_, link| !link.task.is_finished());
         if handle.try_clear_backpressure() {
             self.host.resume_publishers();
         }

@@ -25,12 +25,21 @@ impl Cluster {
         }
         self.check_isolation();
         self.close_links_over_limit();
-        let keys: Vec<NodeKey> = self.nodes.keys().copied().collect();
+        self.ask_for_predecessor();
+        let is_voting = self.myself().is_voting();
+        let needs_work = |node: &Node| {
+            node.link.is_none()
+                || node.inbound.is_none()
+                || node.ping_sent != 0
+                || node.has_flag(NodeFlags::HANDSHAKE)
+                || self.is_ping_due(node, is_voting)
+        };
+        let keys = Vec::from_iter(self.nodes().filter(|it| needs_work(it.1)).map(|it| it.0));
         for &key in &keys {
             self.maintain_link(key);
         }
         if self.pacing.ticks.is_multiple_of(TICKS_PER_RANDOM_PING) && !self.faults.no_random_ping {
-            self.ping_random_node(&keys);
+            self.ping_random_node();
         }
         for &key in &keys {
             if self.nodes.contains_key(&key) {
@@ -132,11 +141,12 @@ impl Cluster {
     }
 
     /// Samples five nodes and pings the one with the oldest pong.
-    fn ping_random_node(&mut self, keys: &[NodeKey]) {
+    fn ping_random_node(&mut self) {
+        let keys: Vec<NodeKey> = self.nodes.keys().copied().collect();
         let mut oldest: Option<(Millis, LinkId)> = None;
         for _ in 0..5 {
             let key = keys[self.rng.random_range(0..keys.len())];
-            let Some(node) = self.nodes.get(&key) else { continue };
+            let node = self.node(key);
             let Some(link) = node.link else { continue };
             let excluded = NodeFlags::MYSELF.union(NodeFlags::HANDSHAKE);
             if node.has_flag(excluded) || node.ping_sent != 0 {
@@ -149,6 +159,21 @@ impl Cluster {
         if let Some((_, link)) = oldest {
             self.send_heartbeat(link, HeartbeatKind::Ping);
         }
+    }
+
+    /// `is_voting` is the state of the local node.
+    fn is_ping_due(&self, node: &Node, is_voting: bool) -> bool {
+        let interval = match self.settings.ping_interval {
+            0 => self.settings.node_timeout / 2,
+            interval => interval,
+        };
+        // A pong time learned from gossip is not enough: `writable_until` needs direct contact.
+        // So does an observer, because no node announces its changes to it.
+        let last_contact = match self.is_observer || is_voting && node.is_voting() {
+            true => node.pong_received.min(node.data_received),
+            false => node.pong_received,
+        };
+        self.now.saturating_sub(last_contact) > interval
     }
 
     /// Resets a link that seems broken, sends a ping when one is due, and flags the node PFAIL
@@ -175,20 +200,9 @@ impl Cluster {
             self.close_link(id);
         }
         let node = self.node(key);
-        let interval = match self.settings.ping_interval {
-            0 => half,
-            interval => interval,
-        };
-        // A pong time learned from gossip is not enough: `writable_until` needs direct contact.
-        // So does an observer, because no node announces its changes to it.
-        let needs_contact = self.is_observer || node.is_voting() && self.myself().is_voting();
-        let last_contact = match needs_contact {
-            true => node.pong_received.min(node.data_received),
-            false => node.pong_received,
-        };
         if let Some(link) = node.link
             && node.ping_sent == 0
-            && elapsed(last_contact) > interval
+            && self.is_ping_due(node, self.myself().is_voting())
         {
             self.send_heartbeat(link, HeartbeatKind::Ping);
             return;

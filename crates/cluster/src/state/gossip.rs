@@ -71,8 +71,10 @@ impl Cluster {
             }
         }
         let gossip = self.pick_gossip(receiver);
+        // Another node may have taken the address of an outbound link.
+        let identified = receiver.filter(|_| inbound);
         let extensions =
-            if supports_extensions { self.build_extensions(receiver) } else { Vec::new() };
+            if supports_extensions { self.build_extensions(identified) } else { Vec::new() };
         let mut message = self.build_message(Body::Heartbeat {
             heartbeat_kind,
             gossip,

@@ -59,11 +59,14 @@ impl Cluster {
     /// them. No majority can flag it as failed before then. Returns `None` if there is no limit,
     /// because this node owns no slots, is a majority by itself, or relies on leases instead.
     pub fn writable_until(&self) -> Option<Millis> {
+        if !self.myself().is_voting() || self.is_managed() {
+            return None;
+        }
         let is_other = |node: &&super::Node| node.is_voting() && !node.has_flag(NodeFlags::MYSELF);
-        let others = self.nodes.values().filter(is_other);
-        let mut last_contact: Vec<Millis> = others.map(|node| node.data_received).collect();
-        let needed = self.quorum().saturating_sub(1);
-        if needed == 0 || !self.myself().is_voting() || self.is_managed() {
+        let mut last_contact = Vec::with_capacity(self.nodes.len());
+        last_contact.extend(self.nodes.values().filter(is_other).map(|node| node.data_received));
+        let needed = last_contact.len().div_ceil(2);
+        if needed == 0 {
             return None;
         }
         let (_, last_contact, _) = last_contact.select_nth_unstable_by(needed - 1, |a, b| b.cmp(a));

@@ -203,6 +203,8 @@ struct Pacing {
     pings_sent: u64,
     /// The number of observers that have been started.
     observers: u64,
+    /// [`Node::orphan_since`] may be set for some node.
+    tracks_orphans: bool,
     /// The earliest time for the next warning about a node without consensus support.
     next_refusal_warning: Millis,
 }

@@ -13,6 +13,13 @@ impl Cluster {
     /// Tracks orphaned primaries, and migrates this replica to one if it is the chosen candidate.
     pub(super) fn handle_replica_migration(&mut self) {
         let now = self.now;
+        let can_be_spared = self.myself().replica_of.is_some_and(|primary| {
+            self.count_working_replicas(primary) > self.settings.migration_barrier
+        });
+        // Most nodes have no reason to look at every shard.
+        if !std::mem::replace(&mut self.pacing.tracks_orphans, can_be_spared) && !can_be_spared {
+            return;
+        }
         let keys: Vec<NodeKey> = self.nodes.keys().copied().collect();
         let mut max_replicas = 0;
         let mut orphan: Option<(NodeKey, Millis)> = None;
@@ -20,7 +27,8 @@ impl Cluster {
             let replicas = self.count_working_replicas(key);
             max_replicas = max_replicas.max(replicas);
             let node = self.node_mut(key);
-            let is_orphan = replicas == 0
+            let is_orphan = can_be_spared
+                && replicas == 0
                 && node.is_primary()
                 && node.has_flag(NodeFlags::MIGRATE_TO)
                 && !node.has_flag(NodeFlags::FAIL);
@@ -40,13 +48,10 @@ impl Cluster {
         self.become_replica_of(orphan, true);
     }
 
-    /// Returns `true` if our primary can spare this replica, and it has the smallest ID among the
-    /// replicas of all primaries with `max_replicas` working replicas.
+    /// Returns `true` if this node has the smallest ID among the replicas of all primaries with
+    /// `max_replicas` working replicas.
     fn should_migrate(&self, max_replicas: usize) -> bool {
-        let Some(primary) = self.myself().replica_of else { return false };
-        let settings = &self.settings;
-        let can_be_spared = self.count_working_replicas(primary) > settings.migration_barrier;
-        if !self.is_ok() || !settings.allow_replica_migration || !can_be_spared {
+        if !self.is_ok() || !self.settings.allow_replica_migration {
             return false;
         }
         let largest_primaries =

@@ -2,10 +2,12 @@
 //! name.
 //!
 //! Gossip carries no hostnames or shard IDs, so the new node cannot recognize its predecessor. Each
-//! primary with slots names it in its heartbeats to that node. See `docs/internals/cluster.md`.
+//! primary with slots names it in its replies to that node. See `docs/internals/cluster.md`.
+
+use rand::seq::IteratorRandom;
 
 use super::Cluster;
-use crate::message::{Extension, NodeFlags, Predecessor};
+use crate::message::{Extension, HeartbeatKind, NodeFlags, Predecessor};
 use crate::node::{Node, NodeKey};
 
 /// What this node knows about its place in the cluster.
@@ -32,6 +34,17 @@ impl Cluster {
         }
     }
 
+    /// Pings a primary at each tick, because the reports arrive in replies.
+    pub(super) fn ask_for_predecessor(&mut self) {
+        if !self.may_replace_node() {
+            return;
+        }
+        let idle = self.nodes.values().filter(|node| node.is_voting() && node.ping_sent == 0);
+        if let Some(link) = idle.filter_map(|node| node.link).choose(&mut self.rng) {
+            self.send_heartbeat(link, HeartbeatKind::Ping);
+        }
+    }
+
     /// Records what a heartbeat of `sender` says about the predecessor of this node.
     pub(super) fn record_predecessor(&mut self, sender: NodeKey, extensions: &[Extension]) {
         if self.placement == Placement::Fixed {
@@ -50,7 +63,7 @@ impl Cluster {
             );
         }
         let node = self.node_mut(sender);
-        node.predecessor = report.flatten();
+        node.predecessor = report.or(node.predecessor);
         // Redis and Valkey send no reports.
         if report.is_some() || node.is_foreign && node.is_voting() {
             self.placement = Placement::Reported;
@@ -60,7 +73,7 @@ impl Cluster {
     /// Makes this node a replica of the shard of its predecessor, as soon as that is safe.
     pub(super) fn replace_predecessor(&mut self) {
         let me = self.myself();
-        if !is_spare(me) || self.settings.is_group {
+        if !is_spare(me) || self.settings.is_group || self.is_observer {
             self.placement = Placement::Fixed;
             return;
         }
@@ -83,7 +96,11 @@ impl Cluster {
     }
 
     fn predecessors(&self) -> impl Iterator<Item = Predecessor> {
-        self.nodes.values().filter(|node| !node.is_failing()).filter_map(|node| node.predecessor)
+        // Only a primary with slots renews its report. If none is left, the old ones still hold.
+        let is_current = |node: &Node| node.is_voting() && !node.is_failing();
+        let has_current = self.nodes.values().any(|it| is_current(it) && it.predecessor.is_some());
+        let reporters = self.nodes.values().filter(move |it| !has_current || is_current(it));
+        reporters.filter_map(|node| node.predecessor?)
     }
 }
 

@@ -4,7 +4,7 @@ use super::{Cluster, Output, TICK};
 use crate::message::{HeartbeatKind, NodeFlags};
 use crate::node::{Node, NodeKey};
 use crate::settings::Millis;
-use crate::{NodeId, SLOTS, SlotSet};
+use crate::{NodeId, SlotSet};
 
 impl Cluster {
     /// Assigns an unassigned slot to a node. Returns `false` if the slot already has an owner.
@@ -194,7 +194,13 @@ impl Cluster {
         // sender.
         let mut taken_over: Option<(NodeKey, u16)> = None;
 
-        for slot in 0..SLOTS {
+        let mut affected = claimed.clone();
+        affected.insert_all(&self.node(sender).slots);
+        let super::SlotTransfers { migrating, importing, handoffs, .. } = &self.transfers;
+        for slot in migrating.keys().chain(importing.keys()).chain(handoffs.keys()) {
+            affected.insert(*slot);
+        }
+        for slot in affected.iter() {
             let owner = self.slots.owners[slot as usize];
             if !claimed.contains(slot) {
                 self.handle_unclaimed_slot(sender, epoch, slot);

@@ -152,6 +152,26 @@ fn node_that_returns_empty_waits_while_its_shard_has_no_primary() {
 }
 
 #[test]
+fn cluster_recovers_quickly_from_the_loss_of_a_third_of_its_nodes() {
+    const SHARDS: usize = 15;
+    with_seeds(3, |sim| {
+        let mut sim = sim.form_cluster(SHARDS);
+        for primary in 0..SHARDS {
+            let node = sim.add_node(|_| {});
+            sim.meet(node, primary);
+        }
+        sim.run_until(10_000, Simulation::has_converged);
+        (0..SHARDS).for_each(|primary| sim.replicate_from(SHARDS + primary, primary));
+        sim.run(1000);
+        let lost = || (0..SHARDS).step_by(3);
+        lost().flat_map(|shard| [shard, SHARDS + shard + 1]).for_each(|node| sim.kill(node));
+        sim.run_until(NODE_TIMEOUT + 1500, |sim| {
+            lost().all(|shard| is_primary(sim, SHARDS + shard)) && is_healthy(sim)
+        });
+    });
+}
+
+#[test]
 fn spare_stays_a_spare_beside_a_failed_node() {
     with_seeds(3, |sim| {
         let mut sim = with_replicas(sim, 1);
