@@ -21,6 +21,7 @@ const NOT_IN_VALKEY: &[(&str, &str)] = &[
     ("cluster|members", "Tsubame"),
     ("cluster|migration", "Redis 8.4"),
     ("cluster|share", "Tsubame"),
+    ("cluster|slot-memory", "Tsubame"),
     ("cluster|unshare", "Tsubame"),
     ("bless", "Redis 8.12"),
     ("bless|clear", "Redis 8.12"),

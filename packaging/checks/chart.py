@@ -18,6 +18,7 @@ ALL_FEATURES = ("--set=tls.enabled=true,tls.existingSecret=tls,backup.url=s3://b
 ALERTS = {
     "TsubameNodesMissing": ({"up": "5x20"}, {"up": "6x20"}),
     "TsubameClusterDown": ({"redis_cluster_state": "0x20"}, {"redis_cluster_state": "1x20"}),
+    "TsubameZoneMajority": ({"tsubame_cluster_zone_majority": "1x20"}, {"tsubame_cluster_zone_majority": "0x20"}),
     "TsubameReplicationDown": ({"redis_master_link_up": "0x20"}, {"redis_master_link_up": "1x20"}),
     "TsubameReplicaNotPromotable": ({'tsubame_replica_promotion_blocker,reason="halted"': "1x20"},
                                     {'tsubame_replica_promotion_blocker,reason="none"': "1x20"}),

@@ -15,6 +15,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: A node of {{ $labels.job }} refuses requests with CLUSTERDOWN or MASTERDOWN.
+      - alert: TsubameZoneMajority
+        expr: max by (job) (tsubame_cluster_zone_majority{job=~"tsubame.*"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The loss of one zone would stop {{ $labels.job }}. See tsubame cluster status.
       - alert: TsubameReplicationDown
         expr: redis_master_link_up{job=~"tsubame.*"} == 0
         for: 5m

@@ -28,6 +28,7 @@ pub mod slot_set;
 pub mod slot_stats;
 pub mod state;
 pub mod term_start;
+pub mod zones;
 
 pub use handle::{Clocks, ClusterHandle};
 pub use node_id::NodeId;

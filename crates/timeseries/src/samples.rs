@@ -361,13 +361,17 @@ impl Samples {
 
     /// Returns the allocated bytes, estimated from `samples` chunks. 0 stands for all chunks.
     pub(crate) fn heap_bytes(&self, samples: usize) -> usize {
-        let len = self.sealed.len();
-        let measured = if samples == 0 { len } else { samples.min(len) };
-        let bytes: usize =
-            (0..measured).map(|n| self.sealed[n * len / measured].heap_bytes()).sum();
-        bytes * len / measured.max(1)
+        self.estimate_sum(samples, Chunk::heap_bytes)
             + self.sealed.capacity() * size_of::<Chunk>()
             + allocation_bytes(self.open.bytes.capacity())
+    }
+
+    /// Estimates the sum of `size` over all sealed chunks, from `samples` of them.
+    pub(crate) fn estimate_sum(&self, samples: usize, size: impl Fn(&Chunk) -> usize) -> usize {
+        let len = self.sealed.len();
+        let measured = if samples == 0 { len } else { samples.min(len) };
+        let bytes: usize = (0..measured).map(|n| size(&self.sealed[n * len / measured])).sum();
+        bytes * len / measured.max(1)
     }
 
     /// Continues at the chunk `next`. Returns `true` if all allocations have been visited.

@@ -267,6 +267,10 @@ impl TieredNodes for Samples {
         self.sealed.iter().filter_map(Chunk::stored).map(|stored| stored.bytes as usize).sum()
     }
 
+    fn cold_bytes(&self, samples: usize) -> usize {
+        self.estimate_sum(samples, |node| node.stored().map_or(0, |it| it.cold_bytes()))
+    }
+
     fn load_all(&self, loader: &mut NodeLoader) -> LoadResult {
         loader.load(self.sealed.iter().filter_map(Chunk::stored), [])
     }

@@ -9,6 +9,7 @@ mod exposition;
 mod names;
 mod render;
 mod tiered;
+mod zones;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

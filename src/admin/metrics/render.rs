@@ -8,7 +8,7 @@ use tsubame_storage::stats::{CommandLogKind, Distribution};
 
 use super::exposition::{Exposition, Format, MetricType};
 use super::names::{COUNTERS, GAUGES};
-use super::tiered;
+use super::{tiered, zones};
 use crate::commands::server::{KeyspaceCounts, render_sections};
 use crate::server::{CommandTotals, Server};
 
@@ -52,6 +52,7 @@ pub(super) fn render(server: &Server, counts: Option<&KeyspaceCounts>, format: F
         }
     }
     write_cluster(&mut page, &fields);
+    zones::write(&mut page, server, &fields);
     write_states(&mut page, &fields);
     write_primary_link(&mut page, &fields);
     write_replicas(&mut page, &fields);

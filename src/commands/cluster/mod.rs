@@ -9,6 +9,7 @@ mod migration_task;
 mod scan;
 mod session;
 mod share;
+mod slot_memory;
 mod slots;
 mod slots_cache;
 mod topology;
@@ -82,6 +83,7 @@ static CLUSTER: CommandSpec = CommandSpec {
         &topology::CLUSTER_SHARDS,
         &share::CLUSTER_SHARE,
         &topology::CLUSTER_SLAVES,
+        &slot_memory::CLUSTER_SLOT_MEMORY,
         &keys::CLUSTER_SLOT_STATS,
         &topology::CLUSTER_SLOTS,
         &migration::CLUSTER_SYNCSLOTS,

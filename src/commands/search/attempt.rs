@@ -122,7 +122,7 @@ pub(super) fn run_with_pool(
     handler: Handler,
     pool: Pool,
 ) -> CommandResult {
-    if let Some(result) = poll_pool(cx) {
+    if let Some(result) = cx.poll_pending_reply() {
         return result;
     }
     let (server, user, version) = (cx.server, cx.user.clone(), cx.reply.version());
@@ -145,7 +145,7 @@ pub(super) fn run_with_pool(
 }
 
 /// Starts a job that returns the reply. The command must not be part of a transaction, and must call
-/// [`poll_pool`] when it runs again.
+/// [`ManualCx::poll_pending_reply`] when it runs again.
 pub(super) fn start_on_pool(
     cx: &mut ManualCx<'_>,
     pool: Pool,
@@ -161,17 +161,6 @@ pub(super) fn start_on_pool(
         completion.complete_with(server, Outcome { result, reply, ticks: 0 });
     });
     Err(WaitReason::Completion.into())
-}
-
-/// Returns the result of the command if it has started a job.
-pub(super) fn poll_pool(cx: &mut ManualCx<'_>) -> Option<CommandResult> {
-    let slot = cx.pending_reply.as_mut()?;
-    let Some(Outcome { result, reply, .. }) = slot.as_ref()?.outcome().cloned() else {
-        return Some(Err(WaitReason::Completion.into()));
-    };
-    **slot = None;
-    reply.iter().for_each(|bytes| cx.reply.shared_raw(bytes));
-    Some(result)
 }
 
 /// Returns the error for a query that needs an unfinished scan. Clients retry on its code.

@@ -11,7 +11,7 @@ use tsubame_base::sys::unix_ms;
 use tsubame_search::{Definition, Name, Words};
 use tsubame_storage::keyspace::{Key, Keyspace, SEARCH_DB};
 
-use super::attempt::{building_error, poll_pool, start_on_pool};
+use super::attempt::{building_error, start_on_pool};
 use super::{INDEX, READ, check_access, error, sync, transaction_error};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, ManualCx, Run,
@@ -197,7 +197,7 @@ pub(super) fn change(
     edit: EditFn,
     is_ignored: fn(&str) -> bool,
 ) -> CommandResult {
-    if let Some(result) = poll_pool(cx) {
+    if let Some(result) = cx.poll_pending_reply() {
         return result;
     }
     let (server, db, version) = (cx.server.clone(), cx.db, cx.reply.version());

@@ -9,7 +9,8 @@ use tsubame_storage::keyspace::Keyspace;
 
 use super::cx::CommandResult;
 use super::error::CommandError;
-use super::pending::PendingReply;
+use super::pending::{Outcome, PendingReply};
+use super::stop::WaitReason;
 use crate::server::Server;
 
 /// The part of the keyspace that a command wants to lock.
@@ -62,6 +63,17 @@ impl ManualCx<'_> {
     /// whose changes the key totals do not include yet.
     pub fn is_nested(&self) -> bool {
         self.pending_reply.is_none() || self.is_replay
+    }
+
+    /// Returns the result of the command if it has started a job, and writes the reply of that job.
+    pub fn poll_pending_reply(&mut self) -> Option<CommandResult> {
+        let slot = self.pending_reply.as_mut()?;
+        let Some(Outcome { result, reply, .. }) = slot.as_ref()?.outcome().cloned() else {
+            return Some(Err(WaitReason::Completion.into()));
+        };
+        **slot = None;
+        reply.iter().for_each(|bytes| self.reply.shared_raw(bytes));
+        Some(result)
     }
 
     /// Runs `f` with one shard latched. If this or another `with_` method returns `Err`, the

@@ -4,4 +4,5 @@ pub(crate) mod failover;
 pub(crate) mod nodes;
 mod redis_cli;
 mod scan;
+mod slot_memory;
 pub(crate) mod slots;

@@ -140,6 +140,7 @@ fn administrative_reads_wait_but_monitoring_does_not() {
             "CLUSTER NODES",
             "MEMORY STATS",
             "FUNCTION STATS",
+            "CLUSTER SLOT-MEMORY 0 0",
             "CLUSTER SLOT-STATS SLOTSRANGE 0 0",
             "SLOWLOG GET",
             "DEBUG SET-ACTIVE-EXPIRE 1",

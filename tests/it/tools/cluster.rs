@@ -74,7 +74,7 @@ pub(crate) fn fail(line: &str, cause: &str) {
     assert!(report["error"].as_str().is_some_and(|it| it.contains(cause)), "{line}: {report:#}");
 }
 
-fn actions(report: &Value) -> Vec<&str> {
+pub(super) fn actions(report: &Value) -> Vec<&str> {
     let steps = report["steps"].as_array().expect("a list of steps");
     steps.iter().filter_map(|step| step["action"].as_str()).collect()
 }
@@ -290,7 +290,7 @@ fn nodes_that_would_lose_keys_are_refused() {
 }
 
 #[test]
-fn large_keys_that_a_sample_misses_count_towards_the_capacity() {
+fn large_keys_among_small_ones_count_towards_the_capacity() {
     let nodes: [Server; 2] = start_nodes();
     let [a, b] = nodes.each_ref().map(address);
     succeed(&format!("create --replicas 0 {a} {b}"));
@@ -357,7 +357,7 @@ fn slots_move_into_a_busy_cache() {
 }
 
 #[test]
-fn a_large_key_in_a_sample_counts_once() {
+fn a_large_key_among_small_ones_counts_once() {
     let nodes: [Server; 2] = start_nodes();
     let [a, b] = nodes.each_ref().map(address);
     succeed(&format!("create --replicas 0 {a} {b}"));
@@ -371,11 +371,11 @@ fn a_large_key_in_a_sample_counts_once() {
 
 #[test]
 #[ignore = "slow"]
-fn keys_that_the_estimate_misses_stay_with_their_source() {
+fn keys_that_are_newer_than_the_estimate_stay_with_their_source() {
     let nodes: [Server; 2] = start_nodes();
     let [a, b] = nodes.each_ref().map(address);
     succeed(&format!("create --replicas 0 {a}"));
-    // The slot of `{a}` moves, and that of `{b}` stays. Only database 0 is sampled.
+    // The slot of `{a}` moves, and that of `{b}` stays.
     ok(&nodes[0], "DEBUG POPULATE 100 {b} 100000");
     ok(&nodes[0], "DEBUG POPULATE 100 {a}");
     ok(&nodes[0], "DEBUG POPULATE 200 key");
@@ -384,7 +384,15 @@ fn keys_that_the_estimate_misses_stay_with_their_source() {
     run(client, "DEBUG POPULATE 200 {a} 100000");
     let limit = info(&nodes[1], "used_memory") + 10_000_000;
     ok(&nodes[1], &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
-    fail(&format!("add-node {a} {b}"), "do not fit into the target's maxmemory. Raise");
+    fail(&format!("add-node {a} {b}"), "would need about");
+    run(client, "FLUSHDB SYNC");
+    ok(&nodes[0], "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    let tool = spawn(&format!("add-node {a} {b}"));
+    await_state(&nodes[0], "waiting-to-pause");
+    run(client, "DEBUG POPULATE 200 {a} 100000");
+    ok(&nodes[0], "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    let error = finish(tool)["error"].to_string();
+    assert!(error.contains("do not fit into the target's maxmemory. Raise"), "{error}");
     assert_eq!(info(&nodes[1], "evicted_keys"), 0);
     assert_eq!(run(client, "DBSIZE"), ":200");
     assert_ne!(call_node(&nodes[1], "DBSIZE"), ":0");
@@ -573,4 +581,30 @@ fn node_joins_by_itself_and_receives_heavy_slots() {
     }
     let report = finish(tool);
     assert_ne!(owner(&hot[0]).port, owner(&hot[1]).port, "{report}");
+}
+
+#[test]
+fn rebalance_by_memory_finds_large_keys_and_reports_a_slot_that_is_too_large() {
+    let nodes = [(); 2].map(|()| Server::start(&[OPTIONS, UNCOMPRESSED].concat()));
+    succeed(&format!("create --replicas 0 {}", addresses(&nodes)));
+    let mut clients = nodes.each_ref().map(|node| connect(node, 1));
+    for tag in ["{b}", "{f}"] {
+        ok(&nodes[0], &format!("DEBUG POPULATE 500 {tag}"));
+        run(&mut clients[0], &format!("DEBUG POPULATE 1 {tag} 2000000"));
+    }
+    // With these keys on the second node, only an exchange of slots improves the balance.
+    for tag in ["{a}", "{d}"] {
+        ok(&nodes[1], &format!("DEBUG POPULATE 12 {tag} 100000"));
+    }
+    let line = format!("rebalance {} --by memory", address(&nodes[0]));
+    assert_eq!(succeed(&line)["warnings"].to_string(), "[]");
+    assert_eq!(clients.each_mut().map(|client| run(client, "DBSIZE")), [":1"; 2]);
+    assert!(actions(&succeed(&line)).is_empty());
+
+    nodes.iter().for_each(|node| _ = call_node(node, "SETRANGE {b} 20000000 x"));
+    let warnings = succeed(&line)["warnings"].to_string();
+    assert!(
+        warnings.contains("cannot be balanced") && warnings.contains("slot 3300"),
+        "{warnings}"
+    );
 }

@@ -4,3 +4,4 @@ pub(crate) mod cluster;
 mod command_line;
 pub(crate) mod import;
 mod local_cluster;
+mod zones;

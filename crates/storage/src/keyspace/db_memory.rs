@@ -27,7 +27,7 @@ pub(super) const TABLE_BYTES_PER_KEY: usize = 10;
 const SMALL_EFFORT_MAX: usize = 16;
 
 /// The most elements or nodes of a value that one measurement visits.
-const SIZE_SAMPLES: usize = 4096;
+pub(super) const SIZE_SAMPLES: usize = 4096;
 
 /// A large value is measured when its size or its number of allocations has changed by 1/N.
 const REMEASURE_DIVISOR: i64 = 32;
@@ -153,7 +153,8 @@ impl DbMemory {
     }
 }
 
-fn measure(entry: &Entry) -> i64 {
+/// Returns the bytes that an entry and its value have in memory.
+pub(super) fn measure(entry: &Entry) -> i64 {
     let heap_bytes = entry.obj().map_or(0, |obj| obj.heap_bytes(SIZE_SAMPLES));
     (TABLE_BYTES_PER_KEY
         + allocation_bytes(entry.size())

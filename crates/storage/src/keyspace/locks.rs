@@ -132,6 +132,10 @@ impl LockedKeys {
         self.get(hash).map(|lock| lock.owner)
     }
 
+    pub(super) fn is_in_transaction(&self, hash: u64) -> bool {
+        self.get(hash).is_some_and(|lock| !lock.is_migration)
+    }
+
     /// Returns `true` if a transaction owns a key of the slot, which then must not be copied or
     /// dropped.
     pub fn has_transaction_in(&self, slot: u16) -> bool {

@@ -44,7 +44,10 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
             }
         }
     }
-    for failover in &plan.failovers {
+    for (at, failover) in plan.failovers.iter().enumerate() {
+        if let Some(previous) = plan.failovers[..at].last() {
+            wait_until_known_as_owner(session, cluster, &members[previous.replica]).await?;
+        }
         fail_over(session, members, failover).await?;
     }
     for &(replica, primary) in &plan.replicas {
@@ -246,6 +249,24 @@ async fn fail_over(session: &Session, members: &[Member], failover: &Failover) -
         Ok(is_demoted && !View::read(node).await?.members[0].slots.is_empty())
     })
     .await
+}
+
+/// A replica that has missed an election would ask for votes in an old epoch, and would not count
+/// the vote of the new primary.
+async fn wait_until_known_as_owner(
+    session: &Session,
+    cluster: &Cluster,
+    owner: &Member,
+) -> Result<()> {
+    for (member, node) in cluster.reachable() {
+        let goal = format!("{} to learn that {} is a primary", member.address, owner.address);
+        wait_for(&goal, session.timeout, async || {
+            // A node that has yet to join does not know the owner.
+            Ok(View::read(node).await?.get(owner.id).is_none_or(|it| !it.slots.is_empty()))
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 async fn is_synchronized(node: &Node) -> Result<bool> {

@@ -1,7 +1,6 @@
 //! The command line of `tsubame cluster`.
 
-use super::resize;
-use super::weights::Metric;
+use super::{rebalance, resize};
 use crate::common::CommonArgs;
 
 const DETAILS: &str = "\
@@ -77,21 +76,9 @@ pub(super) enum Action {
     /// Creates or changes a cluster so that it consists of exactly these nodes, in equal shards.
     Resize(resize::Args),
     /// Moves slots so that all primaries, including those without slots, have an equal share.
-    Rebalance {
-        cluster: String,
-        /// The quantity to equalize.
-        #[arg(long, value_enum, default_value_t = Metric::Slots)]
-        by: Metric,
-        /// The tolerated deviation from the average memory or load.
-        #[arg(long, value_name = "PERCENT", default_value_t = 5)]
-        threshold: u8,
-        /// The time for which the load is measured.
-        #[arg(long, value_name = "SECONDS", default_value_t = 10)]
-        sample: u32,
-        /// Moves slots even if the target would exceed its maxmemory.
-        #[arg(long)]
-        allow_eviction: bool,
-    },
+    ///
+    /// If one zone has at least half of the primaries, also promotes replicas in other zones.
+    Rebalance(rebalance::Args),
     /// Replaces a primary with one of its replicas.
     Failover {
         cluster: String,

@@ -27,7 +27,7 @@ pub(super) fn distribute(
     }
     if homeless.is_empty() && !is_balanced {
         (0..balancer.shares.len()).for_each(|donor| balancer.shed_excess(donor));
-        while balancer.narrow_gap() {}
+        while balancer.narrow_gap() || balancer.exchange() {}
     }
 }
 
@@ -55,6 +55,10 @@ impl Balancer<'_> {
         (0..self.loads.len()).min_by(self.by_load()).expect("there is a share")
     }
 
+    fn heaviest(&self) -> usize {
+        (0..self.loads.len()).max_by(self.by_load()).expect("there is a share")
+    }
+
     /// Fills one share at a time, so that it receives consecutive slots.
     fn choose_receiver(&mut self, slot: u16) -> usize {
         if self.loads[self.receiver] + self.weight(slot) > self.average {
@@ -68,14 +72,18 @@ impl Balancer<'_> {
         self.loads[receiver] += self.weight(slot);
     }
 
+    fn transfer(&mut self, slot: u16, donor: usize, receiver: usize) {
+        self.shares[donor].remove(slot);
+        self.loads[donor] -= self.weight(slot);
+        self.give(receiver, slot);
+    }
+
     /// Moves a slot if that brings the two shares closer together. The margin keeps rounding errors
     /// from moving a slot back and forth.
     fn try_move(&mut self, slot: u16, donor: usize, receiver: usize) -> bool {
         let is_closer = self.weight(slot) * 1.001 < self.loads[donor] - self.loads[receiver];
         if is_closer {
-            self.shares[donor].remove(slot);
-            self.loads[donor] -= self.weight(slot);
-            self.give(receiver, slot);
+            self.transfer(slot, donor, receiver);
         }
         is_closer
     }
@@ -106,14 +114,41 @@ impl Balancer<'_> {
 
     /// Moves slots from the heaviest share to the lightest. Returns `false` if none can move.
     fn narrow_gap(&mut self) -> bool {
-        let donor = (0..self.loads.len()).max_by(self.by_load()).expect("there is a share");
-        let (receiver, mut has_moved) = (self.lightest(), false);
+        let (donor, receiver, mut has_moved) = (self.heaviest(), self.lightest(), false);
         for slot in self.candidates(donor) {
             if self.loads[donor] - self.loads[receiver] > self.tolerated {
                 has_moved |= self.try_move(slot, donor, receiver);
             }
         }
         has_moved
+    }
+
+    /// Exchanges a slot of the heaviest share that is too heavy to move alone for lighter slots of
+    /// another share. Returns `false` if no exchange is worthwhile.
+    fn exchange(&mut self) -> bool {
+        let donor = self.heaviest();
+        let by_weight = |a: &u16, b: &u16| self.weight(*a).total_cmp(&self.weight(*b));
+        let Some(slot) = self.candidates(donor).into_iter().min_by(by_weight) else { return false };
+        if self.loads[donor] - self.average.max(self.weight(slot)) <= self.tolerated {
+            return false;
+        }
+        for receiver in 0..self.shares.len() {
+            let gap = self.loads[donor] - self.loads[receiver];
+            let (mut net, mut returned) = (self.weight(slot), self.candidates(receiver));
+            returned.retain(|other| {
+                let rest = net - self.weight(*other);
+                let is_closer = (rest - gap / 2.0).abs() < net - gap / 2.0 && rest > 0.0;
+                net = if is_closer { rest } else { net };
+                is_closer
+            });
+            // This is the amount by which the heavier of the two shares becomes lighter.
+            if net.min(gap - net) > (self.tolerated / 2.0).max(self.weight(slot) * 0.001) {
+                self.transfer(slot, donor, receiver);
+                returned.into_iter().for_each(|other| self.transfer(other, receiver, donor));
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -157,6 +192,19 @@ mod tests {
         distribute(&mut shares, &SlotSet::new(), &weights, 0.05);
         assert!(shares.iter().all(|share| share.iter().filter(|slot| *slot < 3).count() == 1));
         assert_eq!(even(3)[0].difference(&shares[0]).len(), 2);
+    }
+
+    #[test]
+    fn heavy_slot_is_exchanged_for_light_ones() {
+        let (mut weights, mut shares) = (EQUAL.to_vec(), even(3));
+        shares[0].iter().for_each(|slot| weights[usize::from(slot)] = 0.01);
+        weights[..2].fill(4500.0);
+        distribute(&mut shares, &SlotSet::new(), &weights, 0.05);
+        let average = weights.iter().sum::<f64>() / 3.0;
+        for share in &shares {
+            let load: f64 = share.iter().map(|slot| weights[usize::from(slot)]).sum();
+            assert!((load / average - 1.0).abs() <= 0.05, "{load} instead of {average}");
+        }
     }
 
     #[test]

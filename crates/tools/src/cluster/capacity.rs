@@ -3,6 +3,10 @@
 //! The target of a migration enforces its own limit, through the option `NOEVICT`. This module
 //! covers the nodes that cannot do so, and rejects an oversized plan before its first step.
 
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::time::Duration;
+
 use tsubame_cluster::import_limit::import_memory_max;
 
 use super::plan::{Failover, Move, Plan, refuse};
@@ -11,8 +15,11 @@ use crate::common::Result;
 use crate::common::topology::Member;
 
 const REMEDY: &str = "Raise that limit, or use --allow-eviction";
+/// About this much of `used_memory_dataset` consists of buffers, such as those of TLS and backups,
+/// which do not move with the keys.
+const BUFFER_BYTES: u64 = 3 << 20;
 
-pub(super) async fn check(members: &[Member], plan: &Plan) -> Result<()> {
+pub(super) async fn check(members: &[Member], plan: &Plan, timeout: Duration) -> Result<()> {
     if plan.allows_eviction {
         return Ok(());
     }
@@ -22,7 +29,7 @@ pub(super) async fn check(members: &[Member], plan: &Plan) -> Result<()> {
     for Move { source, target, .. } in &plan.moves {
         check_target(members, &members[*source], &members[*target])?;
     }
-    check_estimate(members, plan).await
+    check_estimate(members, plan, timeout).await
 }
 
 /// Returns `false` if either node is a Valkey server.
@@ -47,7 +54,7 @@ fn data_limit(member: &Member) -> Option<u64> {
     limit(member).filter(|_| !member.is_tiered())
 }
 
-fn check_promotion(primary: &Member, replica: &Member) -> Result<()> {
+pub(super) fn check_promotion(primary: &Member, replica: &Member) -> Result<()> {
     let (own, other) = (replica.counted_bytes(), primary.counted_bytes());
     // The replica may not have synchronized yet.
     let cold_bytes = if replica.is_tiered() { 0 } else { primary.tiered_bytes() };
@@ -94,34 +101,63 @@ fn expected_saving(member: &Member) -> f64 {
     (2 * member.info.number("compression_pending_bytes")).min(4 * saved) as f64
 }
 
-/// Returns the bytes of `member` in the databases that are caches on `target`, which give way to
-/// an import.
-fn cache_bytes(member: &Member, target: &Member) -> f64 {
-    let (own, rules) = (member.info.database_stats(), target.info.database_stats());
-    let caches = own.iter().filter(|(db, _)| rules.get(db).is_some_and(|it| it.is_cache));
-    caches.map(|(_, cache)| cache.bytes as f64).sum()
+/// Returns the databases that are caches on `target`, which give way to an import.
+fn caches(target: &Member) -> Vec<u32> {
+    let databases = target.info.database_stats().into_iter();
+    databases.filter_map(|(number, db)| db.is_cache.then_some(number)).collect()
+}
+
+fn cache_bytes(member: &Member, caches: &[u32]) -> f64 {
+    let databases = member.info.database_stats();
+    caches.iter().filter_map(|number| databases.get(number)).map(|db| db.bytes as f64).sum()
+}
+
+/// Returns `used_memory_dataset` without what stays on a node when its keys leave, such as the Lua
+/// state of each worker.
+fn data_bytes_in_memory(member: &Member) -> u64 {
+    let bytes = |field| member.info.number(field);
+    // The log is not a part of the data set in the first place.
+    let log = bytes("mem_clients_slaves") + bytes("mem_aof_buffer");
+    let uncounted = bytes("mem_not_counted_for_evict").saturating_sub(log);
+    bytes("used_memory_dataset").saturating_sub(uncounted + bytes("mem_compression_dictionaries"))
+}
+
+/// Returns the bytes that each slot of `source` needs on a target with these `caches`.
+async fn needed_bytes(
+    source: &Member,
+    caches: &[u32],
+    timeout: Duration,
+) -> Result<HashMap<u16, f64>> {
+    let mut sizes = match source.is_tsubame() {
+        true => weights::slot_sizes(source, caches, timeout).await?,
+        false => weights::slot_stats(source.node()?, "key-count").await?,
+    };
+    // Memory that the sizes do not explain, such as that of search indexes, moves in proportion.
+    let (data_bytes, total) = (data_bytes_in_memory(source), sizes.values().sum::<f64>().max(1.0));
+    let expected = data_bytes.saturating_sub(BUFFER_BYTES) as f64 - cache_bytes(source, caches);
+    let compression = (1.0 - expected_saving(source) / data_bytes.max(1) as f64).max(0.0);
+    sizes.values_mut().for_each(|size| *size *= (expected / total).max(1.0) * compression);
+    Ok(sizes)
 }
 
 /// Estimates the final size of each target. A plan that fails halfway would leave it nearly full.
-async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
+async fn check_estimate(members: &[Member], plan: &Plan, timeout: Duration) -> Result<()> {
     if plan.moves.iter().all(|it| data_limit(&members[it.target]).is_none()) {
         return Ok(());
     }
     let mut growth = vec![0.0; members.len()];
-    for moves in plan.moves.chunk_by(|a, b| a.source == b.source) {
-        let sizes = weights::slot_sizes(&members[moves[0].source]).await?;
-        for Move { source, target, slots } in moves {
-            let mut bytes: f64 = slots.iter().filter_map(|slot| sizes.get(&slot)).sum();
-            let data_bytes = weights::data_bytes_in_memory(&members[*source]).max(1) as f64;
-            if let cached @ 1.0.. = cache_bytes(&members[*source], &members[*target]) {
-                // The sizes of the slots cover all databases.
-                let share = bytes / sizes.values().sum::<f64>().max(1.0);
-                bytes = share * (data_bytes - cached - weights::BUFFER_BYTES as f64).max(0.0);
+    let mut measured = HashMap::new();
+    for Move { source, target, slots } in &plan.moves {
+        let sizes = match measured.entry((*source, caches(&members[*target]))) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let sizes = needed_bytes(&members[*source], &entry.key().1, timeout).await?;
+                entry.insert(sizes)
             }
-            let bytes = bytes * (1.0 - expected_saving(&members[*source]) / data_bytes).max(0.0);
-            growth[*target] += bytes;
-            growth[*source] -= bytes;
-        }
+        };
+        let bytes: f64 = slots.iter().filter_map(|slot| sizes.get(&slot)).sum();
+        growth[*target] += bytes;
+        growth[*source] -= bytes;
     }
     for (at, member) in members.iter().enumerate().filter(|(at, _)| growth[*at] > 0.0) {
         let Some(limit) = data_limit(member) else { continue };
@@ -132,7 +168,7 @@ async fn check_estimate(members: &[Member], plan: &Plan) -> Result<()> {
                 false => {
                     member.counted_bytes() as f64
                         - expected_saving(member)
-                        - cache_bytes(member, member)
+                        - cache_bytes(member, &caches(member))
                 }
             };
         if needed > import_memory_max(limit) as f64 {

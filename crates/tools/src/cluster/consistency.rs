@@ -259,6 +259,11 @@ pub(super) fn newest_if_voting<'a>(states: &'a [NodeState<'_>]) -> Option<&'a In
     newest(states).filter(|info| !is_async(info) || !shared_config::names(info).is_empty())
 }
 
+/// Like [`newest_if_voting`], but returns `None` in the asynchronous mode.
+pub(super) fn newest_if_strong<'a>(states: &'a [NodeState<'_>]) -> Option<&'a Info> {
+    newest(states).filter(|info| !is_async(info))
+}
+
 fn newest<'a>(states: &'a [NodeState<'_>]) -> Option<&'a Info> {
     states.iter().map(|(_, info)| info).max_by_key(|info| info.number("cluster_metadata_revision"))
 }

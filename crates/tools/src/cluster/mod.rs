@@ -15,12 +15,14 @@ mod migrate;
 mod placement;
 mod plan;
 mod problems;
+mod rebalance;
 mod recover;
 mod resize;
 mod shared_config;
 mod status;
 mod users;
 mod weights;
+mod zones;
 
 use std::io;
 use std::time::Duration;
@@ -68,16 +70,7 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
             plan.allows_eviction = allow_eviction;
             (cluster, plan)
         }
-        Action::Rebalance { cluster, by, threshold, sample, allow_eviction } => {
-            let mut cluster = migrate::load_stable(session, &cluster).await?;
-            topology::check_can_migrate(&cluster.members)?;
-            let weights =
-                weights::measure(&cluster, by, Duration::from_secs(sample.into())).await?;
-            let tolerance = if by == weights::Metric::Slots { 0.0 } else { f64::from(threshold) };
-            let mut plan = plan::rebalance(&mut cluster.members, &weights, tolerance / 100.0);
-            plan.allows_eviction = allow_eviction;
-            (cluster, plan)
-        }
+        Action::Rebalance(args) => return rebalance::run(session, &args).await,
         Action::Failover { cluster, primary, to, force, takeover } => {
             let mut cluster = Cluster::load(&session.connector, &cluster).await?;
             let primary = cluster.find(&primary)?;
@@ -144,7 +137,7 @@ async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()
     let shared = info.as_ref().map(shared_config::names).unwrap_or_default();
     describe::describe(report, &cluster.members, plan, &shared);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
-    capacity::check(&cluster.members, plan).await?;
+    capacity::check(&cluster.members, plan, session.timeout).await?;
     if !shared.contains(&feeds::SETTING) {
         feeds::check(&cluster.members, plan).await?;
     }

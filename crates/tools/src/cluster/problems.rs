@@ -6,7 +6,7 @@ use tsubame_base::CompactSort;
 
 use super::consistency::{self, NodeState};
 use super::plan::has_slots;
-use super::shared_config;
+use super::{shared_config, zones};
 use crate::common::topology::{Cluster, Member, unassigned_slots};
 use crate::common::{Info, Result};
 
@@ -68,6 +68,7 @@ pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<
     if let Some(info) = consistency::newest_if_voting(states) {
         it.check_voters(info);
     }
+    it.check_zones();
     it.check_eviction_rules();
     it.check_feeds().await;
     it.check_clocks().await?;
@@ -158,7 +159,7 @@ impl Diagnosis<'_> {
     }
 
     fn is_strong(&self) -> bool {
-        consistency::newest_if_voting(self.states).is_some_and(|it| !consistency::is_async(it))
+        consistency::newest_if_strong(self.states).is_some()
     }
 
     fn check_reachable(&mut self, member: &Member) {
@@ -375,6 +376,21 @@ impl Diagnosis<'_> {
                 );
             }
         }
+    }
+
+    fn check_zones(&mut self) {
+        let strong = consistency::newest_if_strong(self.states);
+        let majority = zones::find_majority(&self.cluster.members, strong);
+        let Some(majority) = majority.filter(|it| it.is_avoidable) else { return };
+        let remedy = match strong {
+            Some(_) => {
+                format!("Choose voters in three zones with {}", self.command("voters", "NODE..."))
+            }
+            None => {
+                format!("Promote replicas in other zones with {}", self.command("rebalance", ""))
+            }
+        };
+        self.add(majority.cause, remedy);
     }
 
     fn check_voters(&mut self, newest: &Info) {

@@ -5,7 +5,7 @@ use tsubame_base::CompactSort;
 use tsubame_storage::stats::human_bytes;
 
 use super::problems::{self, Problem};
-use super::{consistency, migrate, placement};
+use super::{consistency, migrate, placement, zones};
 use crate::common::topology::{Cluster, Member};
 use crate::common::{Error, Result, Session};
 
@@ -35,6 +35,7 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
         consistency::show(report, &cluster, &states);
     }
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
+    zones::warn_if_unavoidable(report, &cluster.members, consistency::newest_if_strong(&states));
     for (member, node) in cluster.reachable() {
         let is_running = migrate::is_running(node).await;
         if is_running.as_ref().is_err_and(|it| it.reply().is_some_and(|it| it.starts_with("BUSY")))

@@ -27,6 +27,8 @@ pub(crate) struct Member {
     pub(crate) slots: SlotSet,
     /// The cluster suspects or has agreed that the node is down.
     pub(crate) is_failed: bool,
+    /// The node does not have `cluster-replica-no-failover`.
+    pub(crate) allows_failover: bool,
     /// The node has slots in the importing or migrating state of `CLUSTER SETSLOT`.
     pub(crate) has_open_slots: bool,
     /// The node is not in the cluster yet.
@@ -66,6 +68,7 @@ impl Member {
             primary: NodeId::parse(primary.as_bytes()),
             slots,
             is_failed: flags.split(',').any(|flag| matches!(flag, "fail" | "fail?" | "noaddr")),
+            allows_failover: !flags.contains("nofailover"),
             has_open_slots: ranges.iter().any(|range| range.starts_with('[')),
             is_joining: false,
             is_leaving: false,

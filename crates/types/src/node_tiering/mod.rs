@@ -115,6 +115,9 @@ pub trait TieredNodes {
     /// Returns the total size of the stored nodes, without compression.
     fn stored_bytes(&self) -> usize;
 
+    /// Estimates the bytes of the nodes that are not in memory, from up to `samples` nodes.
+    fn cold_bytes(&self, samples: usize) -> usize;
+
     /// Loads every node.
     fn load_all(&self, loader: &mut NodeLoader) -> Result<(), NodeError>;
 

@@ -65,6 +65,11 @@ impl<N: NodeCodec, M> StoredNode<N, M> {
         self.loaded.get().is_none()
     }
 
+    /// Returns the size of the node without compression, or 0 if it is in memory.
+    pub fn cold_bytes(&self) -> usize {
+        if self.is_cold() { self.bytes as usize } else { 0 }
+    }
+
     /// Returns the node, which the caller must have loaded.
     pub fn get(&self) -> &N {
         if self.is_idle.load(Ordering::Relaxed) {

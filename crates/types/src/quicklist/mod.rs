@@ -632,12 +632,16 @@ impl Quicklist {
 
     /// Returns the heap usage in bytes, estimated from the first `samples` nodes (0 for all).
     pub(super) fn heap_bytes(&self, samples: usize) -> usize {
-        let deque = self.nodes.capacity() * size_of::<Node>();
+        self.nodes.capacity() * size_of::<Node>() + self.estimate_sum(samples, Node::heap_bytes)
+    }
+
+    /// Estimates the sum of `size` over all nodes, from `samples` of them.
+    fn estimate_sum(&self, samples: usize, size: impl Fn(&Node) -> usize) -> usize {
         let sampled = if samples == 0 { self.nodes.len() } else { samples.min(self.nodes.len()) };
         // The ends of a list are not typical of it, so the samples are spread evenly.
         let node = |index: usize| &self.nodes[(2 * index + 1) * self.nodes.len() / (2 * sampled)];
-        let bytes: usize = (0..sampled).map(|index| node(index).heap_bytes()).sum();
-        deque + bytes * self.nodes.len() / sampled.max(1)
+        let bytes: usize = (0..sampled).map(|index| size(node(index))).sum();
+        bytes * self.nodes.len() / sampled.max(1)
     }
 
     #[cfg(test)]

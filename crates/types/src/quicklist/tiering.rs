@@ -133,6 +133,10 @@ impl TieredNodes for Quicklist {
         self.nodes.iter().filter_map(Node::stored).map(|stored| stored.bytes as usize).sum()
     }
 
+    fn cold_bytes(&self, samples: usize) -> usize {
+        self.estimate_sum(samples, |node| node.stored().map_or(0, |it| it.cold_bytes()))
+    }
+
     fn load_all(&self, loader: &mut NodeLoader) -> Result<(), NodeError> {
         loader.load(self.nodes.iter().filter_map(Node::stored), [])
     }

@@ -112,6 +112,12 @@ impl Entries {
 
     /// Returns the heap usage in bytes, estimated from `samples` nodes that are spread evenly.
     pub fn heap_bytes(&self, samples: usize) -> usize {
+        self.estimate_sum(samples, NodeSlot::heap_bytes)
+            + super::btree_bytes::<(StreamId, NodeSlot)>(self.nodes.len())
+    }
+
+    /// Estimates the sum of `size` over all nodes, from `samples` of them.
+    pub(super) fn estimate_sum(&self, samples: usize, size: impl Fn(&NodeSlot) -> usize) -> usize {
         let count = self.nodes.len();
         let sampled = count.min(samples);
         let bytes: usize = match (self.nodes.keys().next(), self.nodes.keys().next_back()) {
@@ -120,18 +126,18 @@ impl Entries {
                 let step = (last.to_bits() - first.to_bits()) / (sampled as u128 + 1);
                 let id = |index| StreamId::from_bits(first.to_bits() + index as u128 * step);
                 let slots = (1..=sampled).filter_map(|index| self.nodes.range(id(index)..).next());
-                slots.map(|(_, slot)| slot.heap_bytes()).sum()
+                slots.map(|(_, slot)| size(slot)).sum()
             }
             _ => {
                 let (mut slots, mut next) = (self.nodes.values(), 0);
                 let positions = (0..sampled).map(|index| (2 * index + 1) * count / (2 * sampled));
                 let samples =
                     positions.filter_map(|at| slots.nth(at - std::mem::replace(&mut next, at + 1)));
-                samples.map(NodeSlot::heap_bytes).sum()
+                samples.map(size).sum()
             }
         };
         let estimate = (bytes as u64 * count as u64).checked_div(sampled as u64);
-        estimate.unwrap_or(0) as usize + super::btree_bytes::<(StreamId, NodeSlot)>(count)
+        estimate.unwrap_or(0) as usize
     }
 
     // --- reading --------------------------------------------------------------------------------

@@ -27,6 +27,12 @@ spec:
           labels: { severity: critical }
           annotations:
             summary: A node of {{ $name }} refuses requests with {{ ternary "MASTERDOWN" "CLUSTERDOWN" .Values.group.enabled }}.
+        - alert: TsubameZoneMajority
+          expr: max by (namespace, service) (tsubame_cluster_zone_majority{{ $nodes }}) == 1
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: The loss of one zone would stop {{ $name }}. See tsubame cluster status.
         {{- if include "tsubame.replicas" . | int }}
         - alert: TsubameReplicationDown
           expr: redis_master_link_up{{ $nodes }} == 0

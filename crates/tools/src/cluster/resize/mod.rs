@@ -6,7 +6,7 @@
 mod stages;
 
 use self::stages::{STAGES, Stage, Target};
-use super::{consistency, migrate, perform, plan, summarize};
+use super::{consistency, migrate, perform, plan, summarize, zones};
 use crate::common::topology::{self, Cluster, Member, unassigned_slots};
 use crate::common::{Error, Result, Session};
 
@@ -64,6 +64,17 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<()> {
     // The caller may delete the other nodes after a success, so none of them may be a member.
     if !report.is_dry_run && cluster.members.len() != target.nodes.len() {
         return Err(Error::Other("the cluster has changed; run the command again".to_owned()));
+    }
+    if !args.only_shrink {
+        let health = check_health(&cluster, &target).await;
+        // After a dry run, the nodes that the stages remove are still members.
+        cluster.members.retain(|member| !member.is_leaving);
+        let plan = zones::plan_repair(report, &mut cluster, args.allow_eviction).await?;
+        if !plan.failovers.is_empty() {
+            health?;
+            perform(session, &cluster, &plan).await?;
+            is_changed = true;
+        }
     }
     if !is_changed {
         report.say("Nothing to change.");
