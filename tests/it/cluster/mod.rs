@@ -5,4 +5,5 @@ mod healing;
 pub(crate) mod nodes;
 mod redis_cli;
 mod scan;
+mod slot_memory;
 pub(crate) mod slots;
