@@ -150,20 +150,20 @@ impl Blocking<'_> {
         let mut asking = false;
         loop {
             request.operation.record_node(endpoint.node.addr());
-            let outcome =
-                match endpoint.node.pool.acquire(Purpose::Blocking, retry_state.deadline).await {
-                    Ok(mut connection) => {
-                        let bodies = [&asking_body, &request.body];
-                        let sent_at = Instant::now();
-                        let values =
-                            connection.call(&bodies[usize::from(!asking)..], deadline).await;
-                        if deadline.is_none() {
-                            retry_state.set_deadline(retry_state.deadline + sent_at.elapsed());
-                        }
-                        last_reply(values)
+            let bodies = &[&asking_body, &request.body][usize::from(!asking)..];
+            let pool = &endpoint.node.pool;
+            let outcome = match pool.acquire(Purpose::Blocking, bodies, retry_state.deadline).await
+            {
+                Ok(mut connection) => {
+                    let sent_at = Instant::now();
+                    let values = connection.call(bodies, deadline).await;
+                    if deadline.is_none() {
+                        retry_state.set_deadline(retry_state.deadline + sent_at.elapsed());
                     }
-                    Err(failure) => Err(failure),
-                };
+                    last_reply(values)
+                }
+                Err(failure) => Err(failure),
+            };
             asking = false;
             match classify(core, &request, &endpoint.node, outcome) {
                 Action::Done(result) => return result,

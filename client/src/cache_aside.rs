@@ -100,7 +100,7 @@ impl CacheAside {
     ) -> Result<T, E>
     where
         T: FromReply,
-        V: Into<Bytes>,
+        V: CacheValue,
         E: From<Error>,
         F: Future<Output = Result<V, E>>,
     {
@@ -138,7 +138,7 @@ impl CacheAside {
     /// so that the waiters do not time out one after another.
     async fn fetch<V, E, F>(&self, key: Bytes, load: impl FnOnce() -> F) -> Result<Outcome, E>
     where
-        V: Into<Bytes>,
+        V: CacheValue,
         E: From<Error>,
         F: Future<Output = Result<V, E>>,
     {
@@ -155,11 +155,31 @@ impl CacheAside {
             tokio::time::sleep(backoff.next_delay()).await;
         }
         let started_at = Instant::now();
-        let value: Bytes = load().await?.into();
+        let value = load().await?.into_cached()?;
         let (loaded_at, ttl_ms) = (Instant::now(), self.ttl.as_millis().to_string());
         let is_stored = !value.starts_with(OWNER_PREFIX)
             && lease.finish("store", &[&value, ttl_ms.as_bytes()]).await.unwrap_or(false);
         Ok(Outcome { value: Ok(value), current_at: if is_stored { loaded_at } else { started_at } })
+    }
+}
+
+/// A value that the loader of [`CacheAside::get_or_load`] can return: anything that converts into
+/// [`Bytes`], or `Json<T>` with the `serde` feature.
+pub trait CacheValue {
+    /// Returns the bytes to store, or [`Error::Encode`].
+    fn into_cached(self) -> Result<Bytes>;
+}
+
+impl<T: Into<Bytes>> CacheValue for T {
+    fn into_cached(self) -> Result<Bytes> {
+        Ok(self.into())
+    }
+}
+
+#[cfg(feature = "serde")]
+impl<T: serde::Serialize> CacheValue for crate::Json<T> {
+    fn into_cached(self) -> Result<Bytes> {
+        self.encode()
     }
 }
 

@@ -106,7 +106,7 @@ pub use addr::NodeAddr;
 pub use blocking::Blocking;
 pub use builder::{ClientBuilder, Mode};
 pub use cache::Cached;
-pub use cache_aside::CacheAside;
+pub use cache_aside::{CacheAside, CacheValue};
 pub use client::{Client, NodeStatus};
 #[cfg(feature = "compat-redis-rs")]
 pub use compat::RedisRsConnection;
@@ -135,7 +135,7 @@ pub use stats::Stats;
 pub use table::{CommandInfo, Flags, KeySpec, RequestPolicy, ResponsePolicy, lookup};
 pub use topology::{Kind, Node, Shard, Snapshot};
 pub use value::{
-    Arg, ArgWriter, Args, ExpiryOptions, FromReply, Many, Milliseconds, One, Seconds, ToArg, Tuple,
-    Tuples, Value,
+    Arg, ArgWriter, Args, ExpiryOptions, FromReply, Many, Milliseconds, One, Seconds, Timestamp,
+    ToArg, Tuple, Tuples, Value,
 };
 pub use watch::Watch;

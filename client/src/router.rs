@@ -21,8 +21,8 @@ pub(crate) struct RouteQuery {
     pub(crate) slot: KeySlot,
     /// Whether the command can block on the server.
     pub(crate) is_blocking: bool,
-    /// For `PUBLISH`, the slot of the channel. Any primary would accept the command, but the same
-    /// channel always uses the same primary, which preserves message order.
+    /// The slot of the channel that the command publishes to. Any primary would accept `PUBLISH`,
+    /// but the same channel always uses the same primary, which preserves message order.
     pub(crate) channel: Option<Slot>,
 }
 

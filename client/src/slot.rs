@@ -51,6 +51,22 @@ impl Slot {
         (0..SLOT_COUNT as u16).map(Self)
     }
 
+    /// Returns a key of this slot that starts with `prefix`. The prefix must not have the hash tag
+    /// of another slot.
+    pub(crate) fn key_with_prefix(self, prefix: &[u8]) -> Vec<u8> {
+        if Self::of(prefix) == self {
+            return prefix.to_vec();
+        }
+        let mut start = crc16::State::<crc16::XMODEM>::new();
+        start.update(prefix);
+        let suffix = (0..u32::MAX).find(|n| {
+            let mut state = start;
+            state.update(itoa::Buffer::new().format(*n).as_bytes());
+            state.get() % SLOT_COUNT as u16 == self.0
+        });
+        [prefix, suffix.expect("numbers reach every slot").to_string().as_bytes()].concat()
+    }
+
     pub(crate) fn index(self) -> usize {
         usize::from(self.0)
     }

@@ -16,8 +16,7 @@ use crate::error::{Error, Result};
 use crate::events::EventBus;
 use crate::lifecycle::Lifecycle;
 use crate::net::NodeError;
-use crate::node::{Backoff, NodeShared, Registry, SendOptions};
-use crate::observe::log;
+use crate::node::{Backoff, NodeShared, Registry};
 use crate::sentinel::{Group, POLL_INTERVAL, listener};
 use crate::stats::Counters;
 use crate::topology::Kind;
@@ -25,7 +24,6 @@ use crate::topology::actor::TopologyActor;
 use crate::topology::bootstrap::{Limits, bootstrap, bootstrap_sentinel};
 use crate::topology::rate_limiter::REFILL_INTERVAL;
 use crate::topology::source::ClusterSlotsSource;
-use crate::value::Value;
 use crate::view::Core;
 
 /// The default time limit for fetching the initial topology.
@@ -85,7 +83,7 @@ impl Startup {
         });
         let (registry, new_nodes) = Registry::new(shared.clone());
         let core = Arc::new(Core::new(&shared, registry));
-        core.lifecycle.spawn(detector::run(core.clone(), new_nodes));
+        detector::start(&core, new_nodes);
         Ok((Client::new(core.clone()), Self { core, credentials }))
     }
 
@@ -126,6 +124,7 @@ impl Startup {
             }
         };
         let is_cluster = snapshot.kind() == Kind::Cluster;
+        let credentials = self.credentials.subscribe();
         core.start(snapshot);
         let refresh_interval = config.topology_check_every.unwrap_or(Some(REFRESH_INTERVAL));
         let mut actor = TopologyActor {
@@ -146,37 +145,18 @@ impl Startup {
             lifecycle.spawn(listener::run(group, core.clone()));
         }
         lifecycle.spawn(actor.run());
-        lifecycle.spawn(reauthenticate(Arc::downgrade(core), config.current_credentials.clone()));
+        lifecycle.spawn(reauthenticate(Arc::downgrade(core), credentials));
         Ok(())
     }
 }
 
 /// Reauthenticates the open shared connections whenever the credentials change.
 async fn reauthenticate(core: Weak<Core>, mut current: CurrentCredentials) {
-    current.mark_unchanged();
     while current.changed().await.is_ok() {
         let Some(core) = core.upgrade() else { return };
-        let Some(credentials) = current.borrow_and_update().clone() else { continue };
-        let body = credentials.auth_command();
-        let deadline = Instant::now() + core.config.timeout;
         for node in core.registry.all() {
             node.pool.close_idle();
-            for mux in node.muxes().filter(|mux| mux.is_connected()) {
-                // Queue `AUTH` on the connection itself, so that all later commands use the new
-                // credentials.
-                let Ok(rx) = mux.submit(&body, SendOptions::new(deadline)) else { continue };
-                let (core, addr) = (core.clone(), node.addr().clone());
-                tokio::spawn(async move {
-                    match rx.await {
-                        Ok(Ok(Value::Error(error))) => {
-                            log::authentication_refused(&addr, &error.without_arguments());
-                        }
-                        Ok(Ok(_)) => core.counters.reauthentications.add(1),
-                        // The next connection uses the new credentials in its handshake.
-                        Ok(Err(_)) | Err(_) => {}
-                    }
-                });
-            }
+            node.muxes().filter(|mux| mux.is_connected()).for_each(|mux| mux.reauthenticate());
         }
     }
 }

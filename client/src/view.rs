@@ -2,8 +2,8 @@
 //! one atomic pointer.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::addr::NodeAddr;
 use crate::builder::Config;
 use crate::cache::Cache;
+use crate::detector::Detector;
 use crate::error::Error;
 use crate::events::{EventBus, TopologyEvent};
 use crate::lifecycle::{Admission, Latch, Lifecycle};
@@ -88,6 +89,7 @@ pub(crate) struct Core {
     /// The index of the shard whose replication lag is checked next.
     next_lag_shard: AtomicUsize,
     pub(crate) registry: Registry,
+    pub(crate) detector: OnceLock<Weak<Detector>>,
     pub(crate) view: ArcSwap<View>,
     /// Serializes updates of `view`, by the topology actor and the failure detector. Readers do not
     /// take it.
@@ -113,6 +115,7 @@ impl Core {
             read_sequence: AtomicUsize::new(0),
             next_lag_shard: AtomicUsize::new(0),
             registry,
+            detector: OnceLock::new(),
             view: ArcSwap::from_pointee(view),
             update_lock: Mutex::new(()),
             ready: Latch::default(),
@@ -161,6 +164,9 @@ impl Core {
     /// Routes `request`. A read-only command goes to a replica if the read policy selects one.
     pub(crate) fn route_request(&self, request: &mut Request) -> Result<Routed, Error> {
         let query = request.query();
+        if query.channel.is_some() {
+            return self.route_publish(&query);
+        }
         let from = request.read_from.as_ref().unwrap_or(&self.config.read_from);
         if *from != ReadFrom::Primary
             && !query.is_blocking
@@ -171,6 +177,15 @@ impl Core {
             return Ok(Routed::Node(endpoint));
         }
         self.route(&query)
+    }
+
+    #[inline(never)]
+    fn route_publish(&self, query: &RouteQuery) -> Result<Routed, Error> {
+        let routed = self.route(query)?;
+        if let Routed::Node(endpoint) = &routed {
+            self.before_publish(&endpoint.node, query.slot);
+        }
+        Ok(routed)
     }
 
     /// Returns the replica for the next read of `slot`, or `None` to use the primary.
@@ -401,13 +416,11 @@ impl View {
             None => rand::random_range(0..primaries.len()),
         };
         let rotated = primaries[start..].iter().chain(&primaries[..start]);
-        let pick = rotated.clone().find(|at| !self.handles[**at].is_suspect());
-        let node = &self.handles[*pick.unwrap_or(&primaries[start])];
-        if channel.is_some() {
-            // A node that has left the cluster accepts `PUBLISH`, but reaches no subscriber.
-            node.info.health.request_heartbeat();
-        }
-        Ok(node.clone())
+        let is_usable = |node: &&Arc<NodeHandle>| {
+            !node.is_suspect() && (channel.is_none() || !node.mux(None).refuses_publish())
+        };
+        let pick = rotated.map(|at| &self.handles[*at]).find(is_usable);
+        Ok(pick.unwrap_or(&self.handles[primaries[start]]).clone())
     }
 
     /// Returns all primaries, and also the replicas if `include_replicas` is set.

@@ -98,10 +98,11 @@ impl Client {
         let mut endpoint = route_slot(core, slot)?;
         loop {
             operation.record_node(endpoint.node.addr());
-            let outcome = match endpoint.node.pool.acquire(Purpose::Watch, deadline).await {
+            let bodies = [&request.body];
+            let outcome = match endpoint.node.pool.acquire(Purpose::Watch, &bodies, deadline).await
+            {
                 Ok(mut connection) => {
-                    let outcome =
-                        last_reply(connection.call(&[&request.body], Some(deadline)).await);
+                    let outcome = last_reply(connection.call(&bodies, Some(deadline)).await);
                     if outcome.as_ref().is_ok_and(|reply| !matches!(reply, Value::Error(_))) {
                         connection.is_reusable = false;
                         let (client, requests) = (self, Vec::new());
@@ -244,10 +245,12 @@ impl Watch<'_> {
         let bodies: Vec<&Body> = std::iter::once(&multi)
             .chain(requests.iter().map(|request| &request.body))
             .chain([&exec])
-            .chain(waits.bodies())
             .collect();
         let core = self.client.core();
-        let outcome = self.connection.call(&bodies, Some(self.deadline)).await;
+        let mut outcome = self.connection.call(&bodies, Some(self.deadline)).await;
+        let replies = outcome.0.last().and_then(Value::as_slice).unwrap_or_default();
+        let confirmation = waits.after(core, &self.endpoint.node, requests.iter(), replies, false);
+        confirmation.send(&mut self.connection, &mut outcome, self.deadline).await;
         requests.iter().for_each(|request| core.forget_written(request));
         let ((values, failure), wait_outcome) = split_outcome(outcome, requests.len() + 2);
         let outcome = match failure {

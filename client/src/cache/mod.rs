@@ -14,7 +14,7 @@
 //! - A token is created only if no slot has moved since its request was routed. The *epoch* detects
 //!   this.
 //! - A write of this client removes the entries and tokens of its keys before its caller continues.
-//! - An entry expires no later than the keys and hash fields that it was read from.
+//! - An entry expires no later than the keys, hash fields and set members that it was read from.
 //! - Errors are never cached.
 
 mod expiry;
@@ -33,7 +33,7 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::node::{Mux, SendOptions};
 use crate::replicas::ReadFrom;
-use crate::request::{Body, Command, Detached, Request, run_to_completion};
+use crate::request::{Body, Command, Detached, Plain, Request, run_to_completion};
 use crate::slot::Slot;
 use crate::stats::Counters;
 use crate::table::{CommandInfo, Flags, known};
@@ -217,16 +217,21 @@ impl Cache {
         self.counters.cache_invalidations.add(removed);
     }
 
-    /// Returns the time until the first of the hash fields in `reply` expires.
+    /// Returns the time until the first of the hash fields or set members in `reply` expires.
     async fn field_lifetime(
         &self,
         connection: &Arc<Mux>,
         request: &Request,
         reply: &Value,
+        members_expire: bool,
         deadline: Instant,
     ) -> Duration {
+        if members_expire && request.info.is_some_and(expiry::has_unknown_members) {
+            return Duration::ZERO;
+        }
         let has_ttls = !self.lacks_field_ttls.load(Ordering::Relaxed);
-        let Some(query) = has_ttls.then(|| expiry::field_query(request, reply)).flatten() else {
+        let query = has_ttls.then(|| expiry::field_query(request, reply, members_expire));
+        let Some(query) = query.flatten() else {
             return Duration::MAX;
         };
         let pending = connection.submit_many([&query].into_iter(), SendOptions::new(deadline));
@@ -339,8 +344,8 @@ impl Cached<'_> {
     /// assert_eq!(cached.get("missing").await?, None);
     /// # Ok(()) });
     /// ```
-    pub async fn get(&self, key: impl Arg) -> Result<Option<Bytes>> {
-        self.run(crate::commands::get(key)).await
+    pub fn get(&self, key: impl Arg) -> Command<Option<Bytes>, Plain, Self> {
+        Command::new(crate::commands::get(key).detach(), self.clone())
     }
 
     /// Executes a command through the cache.
@@ -348,7 +353,8 @@ impl Cached<'_> {
     /// Only read-only commands whose keys are in one slot are cached. All other commands go to the
     /// server. So do commands with an [explicit route](Command::on), and commands whose reply can
     /// change without a write, such as `TTL`, `SRANDMEMBER`, `HLEN` and `HVALS`. A reply is cached
-    /// only if the user may send `PTTL`, and for a hash also `HPTTL`.
+    /// only if the user may send `PTTL`, and for a hash also `HPTTL`. On Tsubame, set members can
+    /// expire, so a set needs `SPTTL`, and combinations such as `SINTER` are not cached.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -405,7 +411,9 @@ impl Cached<'_> {
             connection.submit_many(bodies.into_iter(), options).replies().await;
         let result = match failure.map_or_else(|| Ok(values.remove(1)), Err) {
             Ok(value) if !matches!(value, Value::Error(_)) => {
-                let fields = cache.field_lifetime(&connection, &request, &value, deadline).await;
+                let is_tsubame = endpoint.node.info.is_tsubame();
+                let fields =
+                    cache.field_lifetime(&connection, &request, &value, is_tsubame, deadline).await;
                 let keys = values[1..].iter().map(expiry::key_lifetime);
                 let lifetime = keys.fold(self.ttl.min(fields).min(FOREVER), Duration::min);
                 let is_tracked = !matches!(values[0], Value::Error(_));

@@ -174,7 +174,7 @@ commands! {
     /// assert_eq!(client.hexpireat("h", 4_000_000_000u64, "a").await?, [-2]);
     /// # Ok(()) });
     /// ```
-    HEXPIREAT hexpireat<M>(key: key, seconds: arg, fields: fields<M>) -> Vec<i64>;
+    HEXPIREAT hexpireat<M>(key: key, seconds: unix_s, fields: fields<M>) -> Vec<i64>;
     /// `HPEXPIREAT`: Sets the expiry time of fields as a Unix timestamp in milliseconds.
     ///
     /// ```
@@ -182,7 +182,7 @@ commands! {
     /// assert_eq!(client.hpexpireat("h", 4_000_000_000_000u64, "a").await?, [-2]);
     /// # Ok(()) });
     /// ```
-    HPEXPIREAT hpexpireat<M>(key: key, milliseconds: arg, fields: fields<M>) -> Vec<i64>;
+    HPEXPIREAT hpexpireat<M>(key: key, milliseconds: unix_ms, fields: fields<M>) -> Vec<i64>;
     /// `HPERSIST`: Removes the expiry of fields.
     ///
     /// ```

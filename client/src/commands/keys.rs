@@ -73,7 +73,7 @@ commands! {
     /// assert!(!client.expireat("k", 4_000_000_000u64).await?);
     /// # Ok(()) });
     /// ```
-    EXPIREAT expireat(key: key, seconds: arg) -> bool, ExpireKind;
+    EXPIREAT expireat(key: key, seconds: unix_s) -> bool, ExpireKind;
     /// `PEXPIREAT`: Sets a key's expiry time as a Unix timestamp in milliseconds.
     ///
     /// ```
@@ -81,7 +81,7 @@ commands! {
     /// assert!(!client.pexpireat("k", 4_000_000_000_000u64).await?);
     /// # Ok(()) });
     /// ```
-    PEXPIREAT pexpireat(key: key, milliseconds: arg) -> bool, ExpireKind;
+    PEXPIREAT pexpireat(key: key, milliseconds: unix_ms) -> bool, ExpireKind;
     /// `PERSIST`: Removes a key's expiry. Returns `true` if it had one.
     ///
     /// ```

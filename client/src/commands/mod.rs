@@ -77,6 +77,7 @@ pub fn cmd(name: &str) -> crate::Command<crate::Value, crate::RawKind> {
 /// * `group`: one argument preceded by `GROUP`.
 /// * `milliseconds`, `seconds`, `decimal_seconds`, `ex`, `ttl`: a relative time, written by the
 ///   `Request` method of that name.
+/// * `unix_s`, `unix_ms`: an absolute time, written likewise.
 /// * `block`: `milliseconds` preceded by `BLOCK`.
 /// * `expiry`: [`ExpiryOptions`](crate::ExpiryOptions).
 /// * `after_options`: one argument that the command's options must precede.
@@ -182,6 +183,8 @@ macro_rules! form_type {
     (decimal_seconds) => { impl $crate::Seconds };
     (ex) => { impl $crate::Seconds };
     (ttl) => { impl $crate::Seconds };
+    (unix_s) => { impl $crate::Timestamp };
+    (unix_ms) => { impl $crate::Timestamp };
     (vector) => { &[f32] };
     (trim) => { $crate::streams::Trim };
     ($form:ident $m:ident) => { impl $crate::Args<$m> };

@@ -270,7 +270,7 @@ options! {
     /// IDLE: Sets the idle time of the entries, instead of resetting it to zero.
     idle(milliseconds: milliseconds) => "IDLE";
     /// TIME: Sets the time of the last delivery, as a Unix time.
-    time(unix_milliseconds) => "TIME";
+    time(unix_milliseconds: unix_ms) => "TIME";
     /// RETRYCOUNT: Sets the delivery count.
     retrycount(count) => "RETRYCOUNT";
     /// FORCE: Also claims entries that exist in the stream but are not pending.

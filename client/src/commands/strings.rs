@@ -293,9 +293,9 @@ options! {
     /// PX: Sets the time to live in milliseconds or as a `Duration`.
     px(milliseconds: milliseconds) => "PX";
     /// EXAT: Sets the expiry time as a Unix timestamp in seconds.
-    exat(seconds) => "EXAT";
+    exat(seconds: unix_s) => "EXAT";
     /// PXAT: Sets the expiry time as a Unix timestamp in milliseconds.
-    pxat(milliseconds) => "PXAT";
+    pxat(milliseconds: unix_ms) => "PXAT";
     /// KEEPTTL: Keeps the key's current expiry.
     keepttl() => "KEEPTTL";
     /// NX: Sets the key only if it does not exist.
@@ -316,9 +316,9 @@ options! {
     /// PX: Sets the time to live in milliseconds or as a `Duration`.
     px(milliseconds: milliseconds) => "PX";
     /// EXAT: Sets the expiry time as a Unix timestamp in seconds.
-    exat(seconds) => "EXAT";
+    exat(seconds: unix_s) => "EXAT";
     /// PXAT: Sets the expiry time as a Unix timestamp in milliseconds.
-    pxat(milliseconds) => "PXAT";
+    pxat(milliseconds: unix_ms) => "PXAT";
     /// PERSIST: Removes the expiry.
     persist() => "PERSIST";
 }
@@ -335,9 +335,9 @@ options! {
     /// PX: Sets the time to live in milliseconds or as a `Duration`.
     px(milliseconds: milliseconds) => "PX";
     /// EXAT: Sets the expiry time as a Unix timestamp in seconds.
-    exat(seconds) => "EXAT";
+    exat(seconds: unix_s) => "EXAT";
     /// PXAT: Sets the expiry time as a Unix timestamp in milliseconds.
-    pxat(milliseconds) => "PXAT";
+    pxat(milliseconds: unix_ms) => "PXAT";
     /// KEEPTTL: Keeps each key's current expiry.
     keepttl() => "KEEPTTL";
 }

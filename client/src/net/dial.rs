@@ -38,6 +38,10 @@ pub(crate) struct ServerId {
 }
 
 impl ServerId {
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.run_id.is_none()
+    }
+
     /// Returns whether a `newer` connection has reached another server, or `None` if that is
     /// unknown, as behind a proxy for a user who may not send `INFO`.
     pub(crate) fn differs_from(&self, newer: &Self) -> Option<bool> {

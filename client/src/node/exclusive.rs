@@ -15,13 +15,14 @@ use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::queue::admission_deadline;
+use super::queue::{STALLED_AFTER, admission_deadline, waiting_bytes_max};
 use super::{FailureReason, Grant, MultiOutcome, NodeInfo, NodeShared, RequestFailure, Usage};
 use crate::addr::NodeAddr;
 use crate::credentials::Credentials;
 use crate::net::{ConnectOptions, Connection};
 use crate::protocol::{error_text, next_reply};
 use crate::request::Body;
+use crate::table::{Flags, lookup};
 use crate::value::Value;
 
 /// A connection that has been idle for this long is closed.
@@ -51,7 +52,43 @@ pub(crate) struct Pool {
     /// Each idle connection, with its last use.
     idle: Mutex<Vec<(Pooled, Instant)>>,
     permits: [Arc<Semaphore>; 3],
+    backlogs: [Mutex<Backlog>; 3],
     rerouted: Notify,
+}
+
+/// The commands that wait for a connection.
+#[derive(Debug)]
+struct Backlog {
+    bytes: usize,
+    /// When a waiter last got a connection, or the first one began to wait.
+    moved_at: Instant,
+}
+
+/// One caller's share of a [`Backlog`].
+struct Waiter<'a> {
+    backlog: &'a Mutex<Backlog>,
+    bytes: usize,
+}
+
+impl<'a> Waiter<'a> {
+    fn join(backlog: &'a Mutex<Backlog>, bodies: &[&Body]) -> Option<Self> {
+        let bytes = bodies.iter().map(|body| size_of::<Body>() + body.bytes().len()).sum();
+        let mut all = backlog.lock();
+        if all.bytes == 0 {
+            all.moved_at = Instant::now();
+        }
+        if all.bytes >= waiting_bytes_max(all.moved_at.elapsed() >= STALLED_AFTER) {
+            return None;
+        }
+        all.bytes += bytes;
+        Some(Self { backlog, bytes })
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.backlog.lock().bytes -= self.bytes;
+    }
 }
 
 #[derive(Debug)]
@@ -79,23 +116,24 @@ impl Pool {
             let limit = shared.config.exclusive_connections_max.unwrap_or(default);
             Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)))
         });
-        Self { addr, shared, node_info, idle: Mutex::default(), permits, rerouted: Notify::new() }
+        let backlogs = [(); 3].map(|()| Mutex::new(Backlog { bytes: 0, moved_at: Instant::now() }));
+        let (idle, rerouted) = Default::default();
+        Self { addr, shared, node_info, idle, permits, backlogs, rerouted }
     }
 
     /// Returns an idle connection or opens a new one. At the limit, waits for a connection in FIFO
-    /// order, and fails with `Overloaded` shortly before `deadline`.
+    /// order, and fails with `Overloaded` shortly before `deadline`. `bodies` count toward the
+    /// limit on waiting bytes.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         purpose: Purpose,
+        bodies: &[&Body],
         deadline: Instant,
     ) -> Result<ExclusiveConnection, RequestFailure> {
         // This also covers a caller that always gives up before the attempt to connect fails.
         self.node_info.health.request_heartbeat();
         let acquire = async {
-            let permit = self.permits[purpose as usize].clone().acquire_owned();
-            let Ok(Ok(_permit)) =
-                timeout_at(admission_deadline(Instant::now(), deadline), permit).await
-            else {
+            let Some(_permit) = self.permit(purpose, bodies, deadline).await else {
                 self.shared.counters.overloaded.add(1);
                 return Err(FailureReason::Overloaded);
             };
@@ -113,17 +151,22 @@ impl Pool {
         }
     }
 
-    /// Sends `bodies` on one connection. See [`ExclusiveConnection::call`].
-    pub(crate) async fn call(
-        self: &Arc<Self>,
+    /// Waits for a permit, unless too many bytes are waiting already.
+    async fn permit(
+        &self,
         purpose: Purpose,
         bodies: &[&Body],
         deadline: Instant,
-    ) -> MultiOutcome {
-        match self.acquire(purpose, deadline).await {
-            Ok(mut connection) => connection.call(bodies, Some(deadline)).await,
-            Err(failure) => (Vec::new(), Some(failure)),
+    ) -> Option<OwnedSemaphorePermit> {
+        let permits = &self.permits[purpose as usize];
+        if let Ok(permit) = permits.clone().try_acquire_owned() {
+            return Some(permit);
         }
+        let waiter = Waiter::join(&self.backlogs[purpose as usize], bodies)?;
+        let deadline = admission_deadline(Instant::now(), deadline);
+        let permit = timeout_at(deadline, permits.clone().acquire_owned()).await.ok()?.ok()?;
+        waiter.backlog.lock().moved_at = Instant::now();
+        Some(permit)
     }
 
     async fn connect(&self, deadline: Instant) -> Result<Pooled, FailureReason> {
@@ -202,6 +245,8 @@ impl ExclusiveConnection {
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return unsent(FailureReason::Timeout);
         }
+        let last = bodies.last().and_then(|body| lookup(body.args().next()?, None));
+        pooled.grant.set_busy(!last.is_some_and(|info| info.flags.has(Flags::BLOCKING)));
         let reason = tokio::select! {
             biased;
             () = pooled.grant.expired() => Some(FailureReason::Rerouted),
@@ -213,6 +258,7 @@ impl ExclusiveConnection {
                 Some(FailureReason::Timeout)
             }
         };
+        pooled.grant.set_busy(false);
         match reason {
             None => self.pooled = Some(pooled),
             Some(FailureReason::Disconnected(_)) => self.pool.shared.connection_failed(),

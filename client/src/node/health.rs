@@ -41,6 +41,9 @@ pub(crate) enum Standing {
 pub(crate) struct Grant {
     pub(crate) usage: Usage,
     pub(crate) server: ServerId,
+    pub(crate) created_at: Instant,
+    /// Whether a dedicated connection awaits the reply to a command that does not block.
+    is_busy: AtomicBool,
     revoked: Latch,
     /// When the commands in flight are abandoned. Set before `revoked`.
     expires_at: OnceLock<Instant>,
@@ -65,8 +68,9 @@ impl Usage {
 impl Health {
     /// Registers a new connection.
     pub(super) fn grant(&self, usage: Usage, server: ServerId) -> Arc<Grant> {
-        let (revoked, expires_at) = Default::default();
-        let grant = Arc::new(Grant { usage, server, revoked, expires_at });
+        let (is_busy, revoked, expires_at) = Default::default();
+        let created_at = Instant::now();
+        let grant = Arc::new(Grant { usage, server, created_at, is_busy, revoked, expires_at });
         let mut grants = self.grants.lock();
         grants.retain(|grant| grant.strong_count() > 0);
         grants.push(Arc::downgrade(&grant));
@@ -86,12 +90,16 @@ impl Health {
     /// Returns `true` if there is a connection on which silence is normal, so that only a heartbeat
     /// can reveal a failure.
     pub(crate) fn has_listeners(&self) -> bool {
-        self.grants.lock().iter().filter_map(Weak::upgrade).any(|it| it.usage != Usage::Shared)
+        self.has_grant(|it| it.usage != Usage::Shared)
     }
 
     /// Returns `true` if there is a dedicated connection or a subscription.
     pub(crate) fn is_held(&self) -> bool {
-        self.grants.lock().iter().filter_map(Weak::upgrade).any(|it| it.usage.is_exclusive())
+        self.has_grant(|it| it.usage.is_exclusive())
+    }
+
+    pub(crate) fn has_grant(&self, is_selected: impl Fn(&Grant) -> bool) -> bool {
+        self.grants.lock().iter().filter_map(Weak::upgrade).any(|it| is_selected(&it))
     }
 
     /// Makes the failure detector examine the node.
@@ -123,11 +131,15 @@ impl Health {
         self.expects_primary.store(true, Ordering::Release);
     }
 
+    pub(crate) fn expects_primary(&self) -> bool {
+        self.expects_primary.load(Ordering::Acquire)
+    }
+
     /// Records the role that a standalone server reported.
     pub(crate) fn report_role(&self, is_replica: bool) {
         if !is_replica {
             self.expect_primary();
-        } else if self.expects_primary.load(Ordering::Acquire) {
+        } else if self.expects_primary() {
             self.report_demotion();
         }
     }
@@ -154,6 +166,14 @@ impl Health {
 }
 
 impl Grant {
+    pub(super) fn set_busy(&self, is_busy: bool) {
+        self.is_busy.store(is_busy, Ordering::Release);
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        self.is_busy.load(Ordering::Acquire)
+    }
+
     /// Returns `true` if the connection must not be used for new work.
     pub(crate) fn is_revoked(&self) -> bool {
         self.expires_at.get().is_some()

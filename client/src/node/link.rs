@@ -49,6 +49,7 @@ pub(super) async fn serve(mux: Arc<Mux>) {
     while poll_fn(|cx| wait_for_work(&mux, last_error.is_some(), cx)).await {
         mux.shared.counters.dials.add(1);
         let dialed_at = Instant::now();
+        let credentials = mux.shared.config.current_credentials.borrow().clone();
         let dial = mux.node_info.connect(&mux.addr, &mux.shared.config, mux.connect_options, usage);
         let dial_result =
             with_queue_sweep(&mux, &mut next_sweep_at, last_error.as_ref(), dial).await;
@@ -62,6 +63,10 @@ pub(super) async fn serve(mux: Arc<Mux>) {
                     it.usage.is_exclusive() && it.server.differs_from(&server) == Some(true)
                 });
                 mux.mark_connected();
+                // A rotation skips the connections that are still in their handshake.
+                if credentials != *mux.shared.config.current_credentials.borrow() {
+                    mux.reauthenticate();
+                }
                 let up_since = Instant::now();
                 let mut link = Link::new(&mux, stream, reader, grant);
                 let reason = poll_fn(|cx| link.poll(cx)).await;

@@ -66,7 +66,7 @@ impl NodeShared {
 #[derive(Debug, Default)]
 pub(crate) struct NodeInfo {
     availability_zone: Mutex<Option<Arc<str>>>,
-    /// Whether the server is Tsubame and therefore supports `CLIENT TRACE`.
+    /// Whether the server is Tsubame and therefore has `CLIENT TRACE` and TTLs of set members.
     is_tsubame: AtomicBool,
     /// For a replica, the replication lag in bytes and the time when it was measured.
     lag: Mutex<Option<(u64, Instant)>>,
@@ -144,7 +144,7 @@ impl NodeInfo {
         }
     }
 
-    fn is_tsubame(&self) -> bool {
+    pub(crate) fn is_tsubame(&self) -> bool {
         self.is_tsubame.load(Ordering::Relaxed)
     }
 

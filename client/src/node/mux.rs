@@ -12,12 +12,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
-use super::queue::{Load, Queue, State};
+use super::queue::{Gate, Load, Queue, State};
 use super::{NodeInfo, NodeShared, failures, link};
 use crate::addr::NodeAddr;
+use crate::detector::PublishCheck;
 use crate::net::ConnectOptions;
-use crate::observe::OperationHandle;
+use crate::observe::{OperationHandle, log};
 use crate::request::Body;
+use crate::table::known;
 use crate::value::Value;
 
 /// The reply to one command, or the reason why there is none.
@@ -48,6 +50,8 @@ pub(crate) enum FailureReason {
     Overloaded,
     /// The topology changed, or the node was replaced. The caller should route the request again.
     Rerouted,
+    /// The request publishes, but a heartbeat did not show that the node is still a primary.
+    Unverified,
     Closed,
 }
 
@@ -199,6 +203,8 @@ pub(crate) struct Mux {
     silent: AtomicBool,
     /// Held while a probe of the failure detector is outstanding.
     pub(crate) probe_permit: Arc<Semaphore>,
+    /// Locked before `queue`.
+    pub(crate) publish_check: Mutex<PublishCheck>,
     circuit: Mutex<Circuit>,
     pub(super) connected: AtomicBool,
     successes: AtomicU64,
@@ -248,6 +254,7 @@ impl Mux {
             shared,
             connect_options,
             node_info,
+            publish_check: Mutex::default(),
             circuit: Mutex::default(),
             queue: Mutex::default(),
             completed: AtomicUsize::new(0),
@@ -314,10 +321,21 @@ impl Mux {
             queued_at,
             deadline,
         };
-        if !queue.has_waiting() && queue.has_room(count as usize, self.completed(), config) {
+        if queue.gate == Gate::Open
+            && !queue.has_waiting()
+            && queue.has_room(count as usize, self.completed(), config)
+        {
             queue.admit(request, trace, bodies);
         } else if queue.may_wait() {
-            queue.wait(request, trace, bodies.cloned().collect());
+            let bodies: Vec<_> = bodies.cloned().collect();
+            match queue.gate {
+                Gate::Closed(until) if until <= queued_at => queue.gate = Gate::Open,
+                Gate::Closed(_) if bodies.iter().any(Body::publishes) => {
+                    return Err(RequestFailure::unsent(FailureReason::Unverified));
+                }
+                _ => {}
+            }
+            queue.wait(request, trace, bodies);
         } else {
             self.shared.counters.overloaded.add(count.into());
             return Err(RequestFailure::unsent(FailureReason::Overloaded));
@@ -335,6 +353,59 @@ impl Mux {
             self.shared.lifecycle.spawn_uncancelled(link::serve(self.clone()));
         }
         Ok(())
+    }
+
+    /// Makes new requests wait until [`release_held`](Self::release_held).
+    pub(crate) fn hold(&self) {
+        self.queue.lock().gate = Gate::Holding;
+    }
+
+    /// Lets requests continue. With `refuse_until`, those that publish fail until then.
+    pub(crate) fn release_held(&self, refuse_until: Option<Instant>) {
+        let failed = self.queue.lock().release_held(refuse_until.map_or(Gate::Open, Gate::Closed));
+        failures::notify(failed, &self.shared.runtime);
+        self.wake();
+    }
+
+    pub(crate) fn refuses_publish(&self) -> bool {
+        matches!(self.queue.lock().gate, Gate::Closed(until) if Instant::now() < until)
+    }
+
+    /// Waits and fails like a request that publishes, on behalf of a dedicated connection.
+    pub(crate) async fn pass_gate(
+        self: &Arc<Self>,
+        deadline: Instant,
+    ) -> Result<(), RequestFailure> {
+        while self.queue.lock().gate == Gate::Holding {
+            let ping = [Body::new(&known::PING)];
+            let pending = self.submit_many(ping.iter(), SendOptions::new(deadline));
+            last_reply(pending.replies().await).map_err(|it| RequestFailure::unsent(it.reason))?;
+        }
+        match self.refuses_publish() {
+            true => Err(RequestFailure::unsent(FailureReason::Unverified)),
+            false => Ok(()),
+        }
+    }
+
+    /// Queues `AUTH`, so that all later commands use the current credentials.
+    pub(crate) fn reauthenticate(self: &Arc<Self>) {
+        let config = &self.shared.config;
+        // The borrow keeps newer credentials from being queued first.
+        let credentials = config.current_credentials.borrow();
+        let Some(credentials) = &*credentials else { return };
+        let options = SendOptions::new(Instant::now() + config.timeout);
+        let Ok(rx) = self.submit(&credentials.auth_command(), options) else { return };
+        let mux = self.clone();
+        self.shared.lifecycle.spawn(async move {
+            match rx.await {
+                Ok(Ok(Value::Error(error))) => {
+                    log::authentication_refused(&mux.addr, &error.without_arguments());
+                }
+                Ok(Ok(_)) => mux.shared.counters.reauthentications.add(1),
+                // The next connection uses the new credentials in its handshake.
+                Ok(Err(_)) | Err(_) => {}
+            }
+        });
     }
 
     /// Releases the queue capacity of finished requests.

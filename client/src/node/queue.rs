@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::task::Waker;
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tokio::time::Instant;
@@ -21,10 +22,15 @@ use crate::table::known;
 const SWEEP_LEN: usize = 4096;
 /// The limit for the size of the waiting requests. Beyond it, a request fails at once.
 const WAITING_BYTES_MAX: usize = 1 << 30;
-/// That limit if no waiting request has been admitted for [`STALLED_SWEEPS`].
+/// That limit if no waiting request has been admitted for [`STALLED_AFTER`].
 const STALLED_BYTES_MAX: usize = 64 << 20;
-/// About 500 ms. Counting sweeps excludes the time in which the connection task did not run.
+pub(super) const STALLED_AFTER: Duration = Duration::from_millis(500);
+/// The same in sweeps, which excludes the time in which the connection task did not run.
 const STALLED_SWEEPS: usize = 50;
+
+pub(super) fn waiting_bytes_max(is_stalled: bool) -> usize {
+    if is_stalled { STALLED_BYTES_MAX } else { WAITING_BYTES_MAX }
+}
 
 /// Returns when a request stops waiting for capacity. It keeps a fifth of its time for the reply.
 /// Otherwise, under lasting overload, the server would receive only requests that then time out.
@@ -39,6 +45,17 @@ pub(super) enum State {
     Idle,
     Running,
     Closed,
+}
+
+/// Whether messages may be published on the connection. See `crate::detector::publish`.
+#[derive(Debug, Default, PartialEq, Eq, Clone, Copy)]
+pub(super) enum Gate {
+    #[default]
+    Open,
+    /// All new requests wait for the reply to a heartbeat, which keeps them in order.
+    Holding,
+    /// Requests that publish are refused until this time.
+    Closed(Instant),
 }
 
 /// A number of commands and their size. Totals wrap around.
@@ -59,6 +76,7 @@ pub(super) struct Queue {
     /// Set while the connection task is waiting for new requests.
     pub(super) waker: Option<Waker>,
     pub(super) state: State,
+    pub(super) gate: Gate,
     /// The total of all admitted requests, except those that failed in this queue.
     submitted: Load,
     /// The number of sweeps since the last one that examined all waiting requests.
@@ -72,6 +90,8 @@ struct Waiting {
     deadline: Instant,
     trace: Option<Box<str>>,
     bodies: Vec<Body>,
+    /// Whether it waits for the gate instead of capacity. It then has its whole deadline.
+    is_held: bool,
 }
 
 impl Queue {
@@ -123,8 +143,27 @@ impl Queue {
     }
 
     pub(super) fn may_wait(&self) -> bool {
-        let is_stalled = self.idle_sweeps >= STALLED_SWEEPS;
-        self.waiting_bytes < if is_stalled { STALLED_BYTES_MAX } else { WAITING_BYTES_MAX }
+        self.waiting_bytes < waiting_bytes_max(self.idle_sweeps >= STALLED_SWEEPS)
+    }
+
+    /// Ends [`Gate::Holding`]. Unless `gate` is open, removes the held requests that publish.
+    pub(super) fn release_held(&mut self, gate: Gate) -> FailedRequests {
+        self.gate = gate;
+        let mut failed = FailedRequests::new();
+        self.waiting.retain_mut(|Waiting { request, deadline, bodies, is_held, .. }| {
+            if !std::mem::take(is_held) {
+                return true;
+            }
+            if gate != Gate::Open && bodies.iter().any(Body::publishes) {
+                self.waiting_bytes -= request.bytes;
+                let failure = RequestFailure::unsent(FailureReason::Unverified);
+                failed.push_back((request.take(), failure));
+                return false;
+            }
+            request.deadline = admission_deadline(request.queued_at, *deadline);
+            true
+        });
+        failed
     }
 
     #[cold]
@@ -141,8 +180,11 @@ impl Queue {
         request.bytes = size_of::<Waiting>() + sizes.sum::<usize>();
         self.waiting_bytes += request.bytes;
         let deadline = request.deadline;
-        request.deadline = admission_deadline(request.queued_at, deadline);
-        self.waiting.push_back(Waiting { request, deadline, trace: trace.map(Box::from), bodies });
+        let (trace, is_held) = (trace.map(Box::from), self.gate == Gate::Holding);
+        if !is_held {
+            request.deadline = admission_deadline(request.queued_at, deadline);
+        }
+        self.waiting.push_back(Waiting { request, deadline, trace, bodies, is_held });
     }
 
     /// Admits waiting requests while there is room. Discards those that have been dropped.
@@ -151,7 +193,8 @@ impl Queue {
         let now = Instant::now();
         while let Some(mut next) = self.waiting.pop_front() {
             // The next sweep fails a request that has timed out.
-            if next.deadline <= now
+            if next.is_held
+                || next.deadline <= now
                 || !self.has_room(next.request.command_count(), completed, config)
             {
                 return self.waiting.push_front(next);
@@ -198,10 +241,10 @@ impl Queue {
             }
             self.out.truncate(to);
         }
-        let mut keep = |Waiting { request, deadline, .. }: &mut Waiting| {
+        let mut keep = |Waiting { request, deadline, is_held, .. }: &mut Waiting| {
             let reason = match reason(request) {
                 None => return true,
-                Some(FailureReason::Timeout) => FailureReason::Overloaded,
+                Some(FailureReason::Timeout) if !*is_held => FailureReason::Overloaded,
                 Some(reason) => reason,
             };
             request.deadline = *deadline;

@@ -36,6 +36,7 @@ pub(super) struct Link {
     out: BytesMut,
     /// The commands that await their reply, in wire order.
     unanswered: VecDeque<Command>,
+    has_sent_sunsubscribe: bool,
     idle_timeout: Duration,
     /// When the last value arrived, or when the link last began to wait for a reply.
     active_at: Instant,
@@ -82,6 +83,7 @@ impl Link {
             state: State::Connecting(Box::pin(connecting)),
             out: BytesMut::new(),
             unanswered: VecDeque::new(),
+            has_sent_sunsubscribe: false,
             idle_timeout: config.unresponsive_after,
             active_at: Instant::now(),
             timer: Box::pin(sleep(config.unresponsive_after)),
@@ -96,6 +98,7 @@ impl Link {
     /// Unsubscribes from `channel`, unless the server has already refused or ended it.
     pub(super) fn unsubscribe(&mut self, channel: &Channel) {
         if self.channels.remove(channel) {
+            self.has_sent_sunsubscribe |= channel.kind == ChannelKind::Shard;
             self.queue(Command::Unsubscribe(channel.clone()));
         }
     }
@@ -217,7 +220,9 @@ impl Link {
     fn handle_reply(&mut self, value: Value) -> Result<Option<LinkEvent>, Arc<str>> {
         let Some(command) = self.unanswered.front() else { return Ok(None) };
         let redirected_slot = match &value {
-            Value::Error(error) => error.redirection(self.node.addr()).map(|(slot, _)| slot),
+            Value::Error(error) if self.has_sent_sunsubscribe => {
+                error.redirection(self.node.addr()).map(|(slot, _)| slot)
+            }
             _ => None,
         };
         if redirected_slot.is_some() && redirected_slot != command.parts().1.and_then(Channel::slot)

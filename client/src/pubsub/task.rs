@@ -412,6 +412,10 @@ impl SubscriptionTask {
         let Some(entry) = self.entries.get_mut(channel) else { return };
         if let Some((slot, target)) = error.redirection(node).filter(|_| error.code() == "MOVED") {
             self.core.hints.record_moved(slot, target.clone());
+            if channel.slot().is_none() {
+                // Only a node that has left the cluster redirects such a channel.
+                self.home = Some(target.clone());
+            }
             entry.redirects += 1;
             return match entry.redirects <= self.core.config.redirects_max {
                 true => self.request(channel, target),

@@ -265,11 +265,26 @@ async fn execute(
         let count = bodies.len();
         operation.record_node(endpoint.node.addr());
         let outcome = if waits.is_empty() {
+            if channel.is_some() {
+                core.before_publish(&endpoint.node, slot);
+            }
             let options = SendOptions::new(deadline).with_operation(operation);
             endpoint.mux(mux_slot).submit_many(bodies.iter().copied(), options).replies().await
         } else {
-            bodies.extend(waits.bodies());
-            Box::pin(endpoint.node.pool.call(Purpose::Wait, &bodies, deadline)).await
+            let node = &endpoint.node;
+            Box::pin(async {
+                let mut connection = match node.pool.acquire(Purpose::Wait, &bodies, deadline).await
+                {
+                    Ok(connection) => connection,
+                    Err(failure) => return (Vec::new(), Some(failure)),
+                };
+                let mut outcome = connection.call(&bodies, Some(deadline)).await;
+                let replies = outcome.0.last().and_then(Value::as_slice).unwrap_or_default();
+                let confirmation = waits.after(core, node, requests.iter(), replies, is_asking);
+                confirmation.send(&mut connection, &mut outcome, deadline).await;
+                outcome
+            })
+            .await
         };
         drop(bodies);
         requests.iter().for_each(|request| core.forget_written(request));

@@ -86,6 +86,11 @@ impl Body {
         self.shared.as_deref().map_or(&self.bytes, Vec::as_slice)
     }
 
+    pub(crate) fn publishes(&self) -> bool {
+        let name = self.args().next().unwrap_or_default();
+        name.eq_ignore_ascii_case(b"PUBLISH") || name.eq_ignore_ascii_case(b"SPUBLISH")
+    }
+
     pub(crate) fn args(&self) -> Args<'_> {
         Args(self.bytes())
     }

@@ -9,6 +9,7 @@ use super::{Pending, Request};
 use crate::addr::NodeAddr;
 use crate::blocking::Blocking;
 use crate::builder::FOREVER;
+use crate::cache::Cached;
 use crate::client::Client;
 use crate::error::Result;
 use crate::replicas::ReadFrom;
@@ -77,7 +78,8 @@ pub enum Route {
 /// A command whose reply is converted to `T`. It is not sent until it is awaited.
 ///
 /// `K` determines the available options. `E` is the executor: `&Client` for commands created by a
-/// client, [`Blocking`] for blocking commands, or [`Detached`] for those from [`crate::commands`].
+/// client, [`Blocking`] for blocking commands, [`Cached`] for cached reads, or [`Detached`] for
+/// those from [`crate::commands`].
 ///
 /// Dropping the future does not cancel the command, unless it is a blocking command. Once queued,
 /// it may still be executed, and its reply is discarded.
@@ -269,5 +271,15 @@ impl<'c, T: FromReply + 'c, K> IntoFuture for Command<T, K, Blocking<'c>> {
     fn into_future(self) -> Self::IntoFuture {
         let (blocking, command) = (self.executor, Command::<T>::new(self.request, Detached));
         Box::pin(async move { blocking.run(command).await })
+    }
+}
+
+impl<'c, T: FromReply + 'c, K> IntoFuture for Command<T, K, Cached<'c>> {
+    type Output = Result<T>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Result<T>> + Send + 'c>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let (cached, command) = (self.executor, Command::<T>::new(self.request, Detached));
+        Box::pin(async move { cached.run(command).await })
     }
 }

@@ -144,10 +144,12 @@ impl Request {
         RouteQuery { info: self.info, slot: self.body.slot, is_blocking, channel: self.channel() }
     }
 
-    /// For `PUBLISH`, returns the hash slot of the channel name. It is only a routing preference
-    /// and never causes a cross-slot error.
+    /// For `PUBLISH` and `SPUBLISH`, returns the hash slot of the channel. It is only a routing
+    /// preference and never causes a cross-slot error.
     pub(crate) fn channel(&self) -> Option<Slot> {
-        let info = self.info.filter(|info| std::ptr::eq(*info, &known::PUBLISH));
+        let publishes =
+            |it| std::ptr::eq(it, &known::PUBLISH) || std::ptr::eq(it, &known::SPUBLISH);
+        let info = self.info.filter(|info| publishes(*info));
         info.and_then(|_| self.body.args().nth(1)).map(Slot::of)
     }
 

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::fanout::{Divided, explicit_route};
 use super::retry::{Action, RetryState, classify};
 use super::wait::{Waits, split_outcome};
-use super::{Body, Request, Route};
+use super::{Body, KeySlot, Request, Route};
 use crate::addr::NodeAddr;
 use crate::error::{Error, Executed, Result};
 use crate::node::{FailureReason, MultiOutcome, Mux, Purpose, RequestFailure, SendOptions};
@@ -119,10 +119,10 @@ async fn execute(
             join_all(groups.iter().map(|it| it.send(core, &requests, waits, deadline))).await;
         let is_standalone = core.view.load().snapshot.kind() == Kind::Standalone;
         let mut round = Round { is_standalone, ..Round::default() };
-        for (Group { endpoint, indexes, .. }, outcome) in groups.iter().zip(outcomes) {
+        for (Group { endpoint, indexes, .. }, (outcome, submitted)) in groups.iter().zip(outcomes) {
             let ((values, failure), wait_outcome) = split_outcome(outcome, indexes.len());
             let mut values = values.into_iter();
-            for index in indexes {
+            for (position, index) in indexes.iter().enumerate() {
                 let request = &requests[*index];
                 let outcome = match values.next() {
                     Some(value) if !matches!(value, Value::Error(_)) => {
@@ -130,7 +130,10 @@ async fn execute(
                         results[*index] = Some(Ok(value));
                         continue;
                     }
-                    error => error.ok_or_else(|| failure.clone().expect("a reply is missing")),
+                    error => error.ok_or_else(|| {
+                        let failure = failure.clone().expect("a reply is missing");
+                        RequestFailure { sent: failure.sent && position < submitted, ..failure }
+                    }),
                 };
                 let action = classify(core, request, &endpoint.node, outcome);
                 results[*index] = round.record(*index, request, endpoint, action);
@@ -165,6 +168,7 @@ fn keep_reads_with_writes(core: &Core, requests: &mut [Request]) {
 
 impl Group {
     /// Sends the commands and returns their replies, followed by those of `waits` if it writes.
+    /// Also returns how many commands were submitted. The others have certainly not been sent.
     ///
     /// A large group goes out in pieces of half the connection's capacity, so that the requests of
     /// other tasks are served in between.
@@ -174,9 +178,10 @@ impl Group {
         requests: &[Request],
         waits: &Waits,
         deadline: Instant,
-    ) -> MultiOutcome {
+    ) -> (MultiOutcome, usize) {
         if !waits.is_empty() && self.indexes.iter().any(|index| requests[*index].may_write()) {
-            return Box::pin(self.send_and_wait(requests, waits, deadline)).await;
+            let outcome = Box::pin(self.send_and_wait(core, requests, waits, deadline)).await;
+            return (outcome.unwrap_or_else(|it| (Vec::new(), Some(it))), self.indexes.len());
         }
         let commands_max = core.config.requests_per_connection_max / 2;
         let bytes_max = core.config.bytes_per_connection_max / 2;
@@ -189,43 +194,52 @@ impl Group {
                 bytes <= bytes_max
             });
             let piece = rest.take(fitting.count().max(1));
+            let (start, end) = (replies.len(), replies.len() + piece.len());
             let options = SendOptions { asking: self.asking, ..SendOptions::new(deadline) };
             if options.queued_at >= deadline {
-                return (replies, Some(RequestFailure::unsent(FailureReason::Timeout)));
+                return ((replies, Some(RequestFailure::unsent(FailureReason::Timeout))), start);
             }
             let options = options.with_operation(&requests[self.indexes[0]].operation);
             let (values, failure) = self.mux.submit_many(piece, options).replies().await;
-            let start = replies.len();
             match replies.is_empty() {
                 true => replies = values,
                 false => replies.extend(values),
             }
             if failure.is_some() || replies.len() == self.indexes.len() {
-                return (replies, failure);
+                return ((replies, failure), end);
             }
             // The next piece must not overtake a command that will be sent again.
             if replies[start..].iter().any(|it| matches!(it, Value::Error(it) if it.is_temporary()))
             {
-                return (replies, Some(RequestFailure::unsent(FailureReason::Rerouted)));
+                return ((replies, Some(RequestFailure::unsent(FailureReason::Rerouted))), end);
             }
         }
     }
 
     async fn send_and_wait(
         &self,
+        core: &Core,
         requests: &[Request],
         waits: &Waits,
         deadline: Instant,
-    ) -> MultiOutcome {
+    ) -> Result<MultiOutcome, RequestFailure> {
+        let node = &self.endpoint.node;
+        let requests: Vec<_> = self.indexes.iter().map(|at| &requests[*at]).collect();
+        if requests.iter().any(|request| request.channel().is_some()) {
+            core.before_publish(node, KeySlot::None);
+            node.mux(None).pass_gate(deadline).await?;
+        }
         let asking = self.asking.then(|| Body::new(&known::ASKING));
-        let commands =
-            self.indexes.iter().flat_map(|at| asking.iter().chain([&requests[*at].body]));
-        let bodies: Vec<_> = commands.chain(waits.bodies()).collect();
-        let (values, failure) =
-            self.endpoint.node.pool.call(Purpose::Wait, &bodies, deadline).await;
-        let is_asking = |body: &Body| asking.as_ref().is_some_and(|it| std::ptr::eq(it, body));
-        let replies = values.into_iter().zip(bodies).filter(|(_, body)| !is_asking(body));
-        (replies.map(|(value, _)| value).collect(), failure)
+        let bodies: Vec<_> =
+            requests.iter().flat_map(|it| asking.iter().chain([&it.body])).collect();
+        let mut connection = node.pool.acquire(Purpose::Wait, &bodies, deadline).await?;
+        let mut outcome = connection.call(&bodies, Some(deadline)).await;
+        if self.asking {
+            outcome.0 = outcome.0.into_iter().skip(1).step_by(2).collect();
+        }
+        let confirmation = waits.after(core, node, requests.into_iter(), &outcome.0, self.asking);
+        confirmation.send(&mut connection, &mut outcome, deadline).await;
+        Ok(outcome)
     }
 }
 

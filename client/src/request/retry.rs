@@ -111,6 +111,10 @@ fn classify_failure(request: &Request, node: &NodeHandle, failure: RequestFailur
             return Action::Done(Err(Error::Timeout { sent: true }));
         }
         FailureReason::Closed => return Action::Done(Err(Error::Closed)),
+        FailureReason::Unverified => {
+            let cause = "the node did not confirm that it is still a primary".into();
+            return Action::Backoff(Error::Unavailable { node: addr(), cause });
+        }
         FailureReason::Rerouted => ("the node was replaced".into(), !failure.sent),
         FailureReason::Unavailable(cause) => {
             let error = Error::Unavailable { node: addr(), cause };

@@ -1,8 +1,10 @@
-//! Appends relative times to a request, each in the unit of its parameter.
+//! Appends times to a request, each in the unit of its parameter.
+
+use std::time::Duration;
 
 use super::Request;
 use crate::table::known;
-use crate::value::{ArgWriter, Milliseconds, Seconds};
+use crate::value::{ArgWriter, Milliseconds, Seconds, Timestamp};
 
 impl Request {
     /// Appends a time in whole milliseconds.
@@ -13,6 +15,16 @@ impl Request {
     /// Appends a time in whole seconds.
     pub(crate) fn seconds(&mut self, time: impl Seconds) {
         time.write_seconds(ArgWriter::new(&mut self.body));
+    }
+
+    /// Appends a Unix timestamp in seconds.
+    pub(crate) fn unix_s(&mut self, time: impl Timestamp) {
+        time.write_timestamp(Duration::from_secs(1), ArgWriter::new(&mut self.body));
+    }
+
+    /// Appends a Unix timestamp in milliseconds.
+    pub(crate) fn unix_ms(&mut self, time: impl Timestamp) {
+        time.write_timestamp(Duration::from_millis(1), ArgWriter::new(&mut self.body));
     }
 
     /// Appends the timeout of a blocking command, in seconds with an optional fraction.

@@ -1,8 +1,9 @@
 //! `WAIT` and `WAITAOF`, as the end of a write, a batch or a transaction.
 //!
-//! These commands confirm only the earlier writes of their own connection, and block it. The writes
-//! and the wait are therefore sent together on a dedicated connection, and are never retried once
-//! they may have been executed: a repeated write that changes nothing would be confirmed at once.
+//! These commands block their connection, and confirm the replication stream only up to its last
+//! change. The writes and the wait therefore share a dedicated connection. A write that changes
+//! nothing, such as a repeated `SADD`, would be confirmed at once, although its reply can reflect
+//! data that no replica has. The client then sets and deletes a *marker* key before it waits.
 
 use std::time::Duration;
 
@@ -11,8 +12,9 @@ use tokio::time::Instant;
 use super::{Body, Command, Detached, Request, pipeline};
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::node::{FailureReason, MultiOutcome, NodeHandle};
+use crate::node::{ExclusiveConnection, FailureReason, MultiOutcome, NodeHandle};
 use crate::router::MISPLACED_WAIT;
+use crate::slot::Slot;
 use crate::table::{CommandInfo, known};
 use crate::value::{Arg, FromReply, Milliseconds, Value};
 use crate::view::Core;
@@ -73,8 +75,8 @@ impl<T: FromReply, K> Command<T, K, &Client> {
     /// a dedicated connection, so it delays no other command. `timeout` extends the client's
     /// default timeout.
     ///
-    /// A command that changes nothing, such as `SET ... NX` on an existing key, has nothing to wait
-    /// for. It does not confirm an earlier attempt.
+    /// Success also covers the data that the command found, so you can repeat an idempotent write
+    /// until it is confirmed. See [Confirming a write](crate::guide::failures#confirming-a-write).
     ///
     /// ```
     /// # tsubame_client_testing::with_replica(async |client, _| {
@@ -157,7 +159,7 @@ impl Waits {
         self.commands.is_empty()
     }
 
-    pub(crate) fn bodies(&self) -> impl Iterator<Item = &Body> {
+    fn bodies(&self) -> impl Iterator<Item = &Body> {
         self.commands.iter().map(|(request, _)| &request.body)
     }
 
@@ -171,6 +173,39 @@ impl Waits {
     /// Returns the deadline of the operation. Only the default timeout is extended.
     pub(crate) fn deadline(&self, core: &Core, timeout: Option<Duration>) -> Instant {
         Instant::now() + timeout.unwrap_or_else(|| core.config.timeout + self.duration())
+    }
+
+    /// Returns what must follow `requests`, to which `node` has sent `replies`. That is nothing if
+    /// no write has succeeded.
+    pub(crate) fn after<'a>(
+        &self,
+        core: &Core,
+        node: &NodeHandle,
+        requests: impl Iterator<Item = &'a Request>,
+        replies: &[Value],
+        asking: bool,
+    ) -> Confirmation {
+        // An earlier change does not cover what other clients wrote in between.
+        let writes = requests
+            .zip(replies)
+            .filter(|(request, reply)| request.may_write() && !matches!(reply, Value::Error(_)));
+        let mut confirmation = Confirmation::default();
+        let Some((write, reply)) = writes.last().filter(|_| !self.is_empty()) else {
+            return confirmation;
+        };
+        if !proves_change(write, reply) {
+            let key = marker_key(core, node, write);
+            let (mut set, mut delete) = (Body::new(&known::SET), Body::new(&known::DEL));
+            // The TTL removes the marker if `DEL` is lost or denied.
+            [&key[..], b"", b"PX", b"10000"].iter().for_each(|arg| set.push(arg));
+            delete.push(&key);
+            for body in [set, delete] {
+                confirmation.marker.extend(asking.then(|| Body::new(&known::ASKING)));
+                confirmation.marker.push(body);
+            }
+        }
+        confirmation.waits.extend(self.bodies().cloned());
+        confirmation
     }
 
     /// Records the replies to the waits on a connection that has executed a write.
@@ -205,6 +240,73 @@ impl Waits {
         results.extend(self.commands.into_iter().map(|(_, worst)| {
             error.clone().map(Err).or(worst).unwrap_or(Err(Error::NoRoute(MISPLACED_WAIT)))
         }));
+    }
+}
+
+/// The commands that confirm the writes of one connection.
+#[derive(Default)]
+pub(crate) struct Confirmation {
+    /// Empty, or two halves that set and delete the marker.
+    marker: Vec<Body>,
+    waits: Vec<Body>,
+}
+
+impl Confirmation {
+    /// Sends the commands, and extends the `outcome` of the writes by that of the waits.
+    pub(crate) async fn send(
+        self,
+        connection: &mut ExclusiveConnection,
+        outcome: &mut MultiOutcome,
+        deadline: Instant,
+    ) {
+        if self.waits.is_empty() || outcome.1.is_some() {
+            return;
+        }
+        let bodies: Vec<_> = self.marker.iter().chain(&self.waits).collect();
+        let replies = connection.call(&bodies, Some(deadline)).await;
+        let ((marker, _), (mut counts, failure)) = split_outcome(replies, self.marker.len());
+        let mut set = marker.iter().take(self.marker.len() / 2);
+        if let Some(refusal) = set.find(|reply| matches!(reply, Value::Error(_))) {
+            counts.fill(refusal.clone());
+        }
+        outcome.0.extend(counts);
+        outcome.1 = failure;
+    }
+}
+
+/// Returns `true` if the successful `reply` shows that the server has replicated `write`.
+fn proves_change(write: &Request, reply: &Value) -> bool {
+    let lacks = |options: [&str; 2]| {
+        let is_option = |arg| options.iter().any(|it| it.as_bytes().eq_ignore_ascii_case(arg));
+        !write.body.args().any(is_option)
+    };
+    match write.info.map_or("", |info| info.name) {
+        "DECR" | "DECRBY" | "HINCRBY" | "HSET" | "INCR" | "INCRBY" | "LPUSH" | "MSET"
+        | "PSETEX" | "RPUSH" | "SETEX" => true,
+        "DEL" | "EXPIRE" | "HDEL" | "HSETNX" | "LREM" | "PEXPIRE" | "SADD" | "SETNX" | "SREM"
+        | "UNLINK" | "XACK" | "ZADD" | "ZREM" => matches!(reply, Value::Int(1..)),
+        "GETDEL" | "LMOVE" | "LPOP" | "RPOP" => matches!(reply, Value::Bulk(_)),
+        // With these options, the expiry may be in the past, or the entry may be a duplicate.
+        "SET" => matches!(reply, Value::Simple(_)) && lacks(["EXAT", "PXAT"]),
+        "XADD" => matches!(reply, Value::Bulk(_)) && lacks(["IDMP", "IDMPAUTO"]),
+        _ => false,
+    }
+}
+
+/// Returns a key in the slot of `write`. It starts with the written key, so that the same key
+/// pattern of an ACL allows it.
+fn marker_key(core: &Core, node: &NodeHandle, write: &Request) -> Vec<u8> {
+    const INFIX: &[u8] = b":tsubame-wait:";
+    let keys = write.keys();
+    let marked = || write.body.args().skip(1).find(|arg| Some(Slot::of(arg)) == write.slot());
+    let Some(key) = keys.first().map(|key| &key[..]).or_else(marked) else {
+        let view = core.view.load();
+        let slot = Slot::all().find(|slot| view.owner(*slot) == Some(node.addr()));
+        return slot.unwrap_or_default().key_with_prefix(INFIX);
+    };
+    match key.iter().any(|byte| b"{}".contains(byte)) || key.is_empty() {
+        true => Slot::of(key).key_with_prefix(&[key, INFIX].concat()),
+        false => [key, INFIX, b"{", key, b"}"].concat(),
     }
 }
 

@@ -75,7 +75,10 @@ impl FromReply for Bytes {
             Value::Simple(bytes) | Value::Bulk(bytes) | Value::BigNumber(bytes) => Ok(bytes),
             Value::Verbatim(_, bytes) => Ok(bytes),
             Value::Int(n) => Ok(Bytes::copy_from_slice(itoa::Buffer::new().format(n).as_bytes())),
-            Value::Double(n) => Ok(Bytes::copy_from_slice(ryu::Buffer::new().format(n).as_bytes())),
+            Value::Double(n) => {
+                let mut buffer = ryu::Buffer::new();
+                Ok(Bytes::copy_from_slice(buffer.format(n).trim_end_matches(".0").as_bytes()))
+            }
             Value::Error(error) => Err(Error::Server(error)),
             other => mismatch("a string", &other),
         }

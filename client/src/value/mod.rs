@@ -8,7 +8,7 @@ mod time;
 pub use arg::{Arg, ArgWriter, ToArg};
 pub use args::{Args, Many, One, Tuple, Tuples};
 pub use convert::FromReply;
-pub use time::{ExpiryOptions, Milliseconds, Seconds};
+pub use time::{ExpiryOptions, Milliseconds, Seconds, Timestamp};
 
 use bytes::Bytes;
 

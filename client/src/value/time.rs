@@ -1,8 +1,8 @@
-//! Traits for parameters that take a relative time.
+//! Traits for parameters that take a time.
 //!
 //! `Duration` does not implement [`ToArg`](super::ToArg), because parameters differ in unit.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::{Arg, ArgWriter, Args, One};
 
@@ -69,6 +69,40 @@ pub trait Milliseconds {
 pub trait ExpiryOptions<M> {
     #[doc(hidden)]
     fn for_each_option(self, write: impl FnMut(&dyn Arg));
+}
+
+/// An absolute time: a Unix timestamp in the unit of the parameter, or a [`SystemTime`], which is
+/// rounded up to that unit.
+///
+/// ```
+/// use std::time::{Duration, SystemTime};
+/// let tomorrow = SystemTime::now() + Duration::from_secs(86_400);
+/// let command = tsubame_client::commands::expireat("k", tomorrow);
+/// ```
+#[diagnostic::on_unimplemented(message = "`{Self}` is neither a Unix timestamp nor a `SystemTime`")]
+pub trait Timestamp {
+    #[doc(hidden)]
+    fn write_timestamp(&self, unit: Duration, out: ArgWriter<'_>);
+}
+
+impl<T: Arg> Timestamp for T {
+    fn write_timestamp(&self, _: Duration, out: ArgWriter<'_>) {
+        self.write(out);
+    }
+}
+
+impl Timestamp for SystemTime {
+    fn write_timestamp(&self, unit: Duration, out: ArgWriter<'_>) {
+        let time = self.duration_since(Self::UNIX_EPOCH).unwrap_or_default();
+        // `EXAT` and `PXAT` reject 0.
+        time.as_nanos().div_ceil(unit.as_nanos()).max(1).write(out);
+    }
+}
+
+impl Timestamp for &SystemTime {
+    fn write_timestamp(&self, unit: Duration, out: ArgWriter<'_>) {
+        (**self).write_timestamp(unit, out);
+    }
 }
 
 impl<T: Arg> Seconds for T {

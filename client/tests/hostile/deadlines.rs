@@ -332,3 +332,34 @@ async fn bytes_that_wait_for_a_stalled_node_are_bounded() {
         tokio::time::sleep(Duration::from_secs(20)).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn bytes_that_wait_for_a_dedicated_connection_are_bounded() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.builder().exclusive_connections_max(1).connect().await.unwrap();
+    cluster.script(|call| (call.name == "SET").then_some(Action::Silence));
+    for _ in 0..2 {
+        let mut tasks = Vec::new();
+        for client in vec![client.clone(); 100] {
+            let write = async move { client.set("k", vec![0; 1 << 20]).wait(1, 10).await };
+            tasks.push(tokio::spawn(write));
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        assert_eq!(tasks.iter().filter(|task| !task.is_finished()).count(), 1 + 64);
+        tokio::time::sleep(Duration::from_secs(20)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unsent_pieces_of_a_batch_are_reported_as_unsent() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.builder().requests_per_connection_max(4).connect().await.unwrap();
+    cluster.script(|call| (call.name == "INCR").then_some(Action::Silence));
+    let mut batch = client.batch();
+    for key in 0..5 {
+        batch.push(commands::incr(key));
+    }
+    for (at, result) in batch.run().await.into_results().into_iter().enumerate() {
+        assert!(matches!(result, Err(Error::Timeout { sent }) if sent == (at < 2)), "{result:?}");
+    }
+}

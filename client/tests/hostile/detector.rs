@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tsubame_client::{Client, Error, Event, ReadFrom, Result};
+use tsubame_client::{Client, Error, Event, Mode, ReadFrom, Result, commands};
 
-use crate::server::{Action, MockCluster};
+use crate::server::{Action, MockCluster, bulk};
 
 /// A key of node 0.
 const KEY: &str = "b";
@@ -167,5 +167,100 @@ async fn worker_that_cancels_its_calls_leaves_a_hung_primary() {
     let start = Instant::now();
     while tokio::time::timeout(Duration::from_millis(500), client.watch(KEY)).await.is_err() {
         assert!(start.elapsed() < seconds(5));
+    }
+}
+
+/// Removes node 0, which then behaves like Tsubame if it `redirects`, and otherwise like Valkey.
+fn remove_first_node(cluster: &MockCluster, redirects: bool, may_read_any_key: bool) {
+    cluster.state().owner.iter_mut().filter(|it| **it == 0).for_each(|it| *it = 1);
+    let moved = format!("-MOVED 3300 127.0.0.1:{}", cluster.state().ports[1]);
+    cluster.script(move |call| match (call.node, &*call.name) {
+        (_, "CLUSTER SLOTS") => reply("-NOPERM denied"),
+        (_, "MEMORY USAGE") if !may_read_any_key => reply("-NOPERM denied"),
+        (0, "CLUSTER INFO") => reply("+cluster_slots_assigned:0"),
+        (0, "PUBLISH" | "SUBSCRIBE" | "PSUBSCRIBE") if redirects => reply(&moved),
+        (0, "MEMORY USAGE") if !redirects => reply("-CLUSTERDOWN Hash slot not served"),
+        (_, "PSUBSCRIBE") => reply(&format!(">3\r\n{}{}:1", bulk("psubscribe"), bulk("*"))),
+        (node, "PUBLISH") => reply(&format!(":{node}")),
+        _ => None,
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn publisher_avoids_a_removed_node() {
+    for (redirects, idle_s) in [(false, 1), (false, 30), (true, 0), (true, 30)] {
+        for may_read_any_key in [true, false] {
+            let cluster = MockCluster::start(2).await;
+            let client = cluster.client().await;
+            cluster.script(move |call| match &*call.name {
+                "MEMORY USAGE" if !may_read_any_key => reply("-NOPERM denied"),
+                name => reply(&format!(":{}", call.node)).filter(|_| name == "PUBLISH"),
+            });
+            assert_eq!(client.publish(KEY, 1).await.unwrap(), 0);
+            sleep(seconds(idle_s)).await;
+            remove_first_node(&cluster, redirects, may_read_any_key);
+            assert_eq!(client.publish(KEY, 1).await.unwrap(), 1);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscriber_follows_the_redirection_of_a_removed_node() {
+    let cluster = MockCluster::start(2).await;
+    cluster.state().owner.fill(0);
+    let client = cluster.client().await;
+    let mut news = client.subscribe("news").await.unwrap();
+    remove_first_node(&cluster, true, true);
+    cluster.hang_up();
+    let moved = async { while !matches!(news.next().await, Some(Event::Moved { .. })) {} };
+    tokio::time::timeout(seconds(2), moved).await.unwrap();
+    client.psubscribe("*").await.unwrap();
+    assert_eq!(cluster.state().calls_at[&(1, "PSUBSCRIBE".into())], 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_keep_their_order_and_share_heartbeats() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
+    let mut positions = 0..;
+    cluster.script(move |call| match &*call.name {
+        "PUBLISH" => reply(&format!(":{}", positions.next().unwrap())),
+        _ => Some(Action::Delay(Duration::from_millis(20))),
+    });
+    let publish = async |n| {
+        sleep(Duration::from_millis(5 * n)).await;
+        assert_eq!(client.publish(KEY, n).as_::<u64>().await.unwrap(), n);
+    };
+    futures_util::future::join_all((0..1000).map(publish)).await;
+    assert!((5..=6).contains(&cluster.calls("MEMORY USAGE")));
+}
+
+/// The mock reports no run ID.
+#[tokio::test(start_paused = true)]
+async fn anonymous_server_is_left_only_if_it_has_been_replaced() {
+    for fault in ["slow command", "pause", "replacement"] {
+        let cluster = MockCluster::start(1).await;
+        let client = cluster.builder().mode(Mode::Standalone).connect().await.unwrap();
+        let (from, until) = (Instant::now() + seconds(5), Instant::now() + seconds(20));
+        let mut last_old = 0;
+        cluster.script(move |call| match (&*call.name, fault) {
+            ("BLPOP", _) => Some(Action::Silence),
+            ("GET", _) => Some(Action::Delay(seconds(15))),
+            _ if Instant::now() < from => {
+                last_old = last_old.max(call.connection);
+                None
+            }
+            (_, "pause") => Some(Action::Delay(until - Instant::now())),
+            (_, "replacement") if call.connection <= last_old => Some(Action::Silence),
+            _ => None,
+        });
+        let blocking = client.blocking();
+        let (popped, shared, dedicated) = tokio::join!(
+            tokio::time::timeout(seconds(30), blocking.blpop(KEY, 0)),
+            client.get(KEY).timeout(seconds(20)).no_retry(),
+            blocking.run(commands::get(KEY).timeout(seconds(20)).no_retry()),
+        );
+        assert_eq!(popped.is_ok(), fault == "replacement", "{fault}: {popped:?}");
+        assert_eq!((shared.unwrap(), dedicated.unwrap()), (None, None));
     }
 }

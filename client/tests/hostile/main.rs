@@ -9,6 +9,7 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 #![allow(unreachable_pub, reason = "the mock server is written like a library")]
 
+mod credentials;
 mod deadlines;
 mod detector;
 mod failures;

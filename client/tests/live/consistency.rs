@@ -10,15 +10,18 @@ use crate::support::{Cluster, MAX_WAIT, Server, wait_until};
 crate::on_both_servers! {
     wait_counts_only_replicas_that_have_the_write,
     wait_delays_no_other_task_and_fails_with_its_connection,
+    wait_covers_writes_that_change_nothing,
+    wait_marker_obeys_slots_and_acls,
     misleading_forms_of_wait_are_refused,
+    idle_publisher_avoids_a_demoted_server,
     batches_keep_their_promises_in_a_cluster,
     cache_returns_the_writes_of_its_own_client,
     cache_does_not_outlive_keys_and_fields,
 }
 
 /// Writes in each supported form, and returns the replies to `WAIT 1`.
-async fn write_and_wait(client: &Client, timeout: Duration) -> Result<[u64; 4]> {
-    let (write, wait) = (|| commands::incr("n"), || commands::wait(1, timeout));
+async fn write_and_wait(client: &Client, line: &str, timeout: Duration) -> Result<[u64; 4]> {
+    let (write, wait) = (|| commands::cmd(line), || commands::wait(1, timeout));
     let (mut batch, mut atomic) = (client.batch(), client.atomic());
     let mut watch = client.watch("other").await?;
     batch.push(write());
@@ -26,7 +29,8 @@ async fn write_and_wait(client: &Client, timeout: Duration) -> Result<[u64; 4]> 
     watch.push(write());
     let tickets = (batch.push(wait()), atomic.push(wait()), watch.push(wait()));
     let mut pipe = redis::pipe();
-    pipe.incr("n", 1).ignore().cmd("WAIT").arg(1).arg(timeout.as_millis() as u64);
+    let words: Vec<_> = line.split(' ').collect();
+    pipe.cmd(words[0]).arg(&words[1..]).ignore().cmd("WAIT").arg(1).arg(timeout.as_millis() as u64);
     Ok([
         batch.run().await.take(tickets.0)?,
         atomic.run().await?.take(tickets.1)?,
@@ -38,7 +42,7 @@ async fn write_and_wait(client: &Client, timeout: Duration) -> Result<[u64; 4]> 
 async fn wait_counts_only_replicas_that_have_the_write(binary: &Path) {
     let [primary, replica] = Server::start_pair(binary, &["--appendonly", "yes"]).await;
     let client = primary.builder().connect().await.unwrap();
-    assert_eq!(write_and_wait(&client, MAX_WAIT).await.unwrap(), [1; 4]);
+    assert_eq!(write_and_wait(&client, "INCR n", MAX_WAIT).await.unwrap(), [1; 4]);
     assert_eq!(client.incr("n").waitaof(1, 1, MAX_WAIT).await.unwrap(), 5);
     assert_eq!(replica.call(&["GET", "n"]), "$1\r\n5\r\n");
     let mut batch = client.batch();
@@ -46,7 +50,7 @@ async fn wait_counts_only_replicas_that_have_the_write(binary: &Path) {
     let copies = batch.push(commands::wait(1, MAX_WAIT));
     assert_eq!(batch.run().await.take(copies).unwrap_err().code(), Some("WRONGTYPE"));
     replica.freeze();
-    assert_eq!(write_and_wait(&client, Duration::from_millis(20)).await.unwrap(), [0; 4]);
+    assert_eq!(write_and_wait(&client, "INCR n", Duration::from_millis(20)).await.unwrap(), [0; 4]);
     let script = Script::new("return redis.call('INCR', KEYS[1])");
     for result in [
         client.incr("n").wait(1, 20).await,
@@ -56,6 +60,69 @@ async fn wait_counts_only_replicas_that_have_the_write(binary: &Path) {
         let error = result.unwrap_err();
         assert_eq!((error.kind(), error.executed()), ("unconfirmed", Executed::Yes));
     }
+}
+
+async fn wait_covers_writes_that_change_nothing(binary: &Path) {
+    let [primary, replica] = Server::start_pair(binary, &["--appendonly", "yes"]).await;
+    // A new client has new connections, which have no earlier write to wait for.
+    let connect = async || primary.builder().connect().await.unwrap();
+    assert_eq!(write_and_wait(&connect().await, "DEL k", MAX_WAIT).await.unwrap(), [1; 4]);
+    assert_eq!(connect().await.del("k").waitaof(1, 1, MAX_WAIT).await.unwrap(), 0);
+    assert_eq!(replica.call(&["DBSIZE"]), ":0\r\n");
+    replica.freeze();
+    let lines = "SADD s a,SREM s a,SET k 1 NX,SET k 1,SET k 1 NX GET,SET gone 1 PXAT 1,MSET k 1,\
+        INCRBY k 0,DECRBY k 0,SETEX k 99 1,EXPIRE k 99,DEL k,HSET h f 1,HINCRBY h f 0,ZADD z 1 a,\
+        RPUSH l a,LMOVE l l LEFT LEFT,LPOP l 0,XADD x MAXLEN 0 * a 1,EVAL return 1 k,EVAL return 0";
+    for line in lines.split(',').flat_map(|line| [line; 2]) {
+        let result = connect().await.cmd(line).wait(1, 10).await;
+        assert!(matches!(result, Err(Error::Unconfirmed { .. })), "{line}: {result:?}");
+    }
+    let result = connect().await.del("k").waitaof(0, 1, 10).await;
+    assert!(matches!(result, Err(Error::Unconfirmed { .. })), "{result:?}");
+    let (sets, timeout) = (primary.calls(&["set"]), Duration::from_millis(10));
+    for line in ["DEL k", "INCR n"] {
+        assert_eq!(write_and_wait(&connect().await, line, timeout).await.unwrap(), [0; 4]);
+        assert_eq!(primary.calls(&["set"]), sets + 4, "only DEL needs a marker");
+    }
+}
+
+async fn wait_marker_obeys_slots_and_acls(binary: &Path) {
+    let cluster = Cluster::start(binary, 3);
+    let client = cluster.client().await;
+    for key in ["a", "b", "c", "", "{a}b", "a{b", "a}b", "a{}b", "{"] {
+        client.del(key).wait(0, 1).await.expect(key);
+        client.cmd("EVAL return 0").wait(0, 1).await.unwrap();
+    }
+    assert_eq!(client.dbsize().await.unwrap(), 0);
+    for server in &cluster.servers {
+        server.call(&["ACL", "SETUSER", "default", "resetkeys", "~app:*", "~exact"]);
+    }
+    client.del("app:1").wait(0, 1).await.unwrap();
+    let error = client.del("exact").wait(0, 1).await.unwrap_err();
+    assert!(error.kind() == "unconfirmed" && error.to_string().contains("NOPERM"), "{error}");
+}
+
+async fn idle_publisher_avoids_a_demoted_server(binary: &Path) {
+    const TIMEOUT: Duration = Duration::from_millis(200);
+    let server = Server::start(binary, &[]);
+    let client = server.builder().connections_per_node(3).connect().await.unwrap();
+    client.ping().await.unwrap();
+    assert_eq!(server.call(&["REPLICAOF", "127.0.0.1", "1"]), "+OK\r\n");
+    let mut batch = client.batch().timeout(TIMEOUT);
+    let published = batch.push(commands::publish("a", 1));
+    batch.push(commands::incr("n"));
+    batch.push(commands::wait(0, 1));
+    batch.run().await.take(published).unwrap_err();
+    for line in ["PUBLISH a 1", "SPUBLISH a 1", "SPUBLISH c 1"] {
+        let mut atomic = client.atomic().timeout(TIMEOUT);
+        atomic.push(commands::cmd(line));
+        assert_eq!(atomic.run().await.unwrap_err().executed(), Executed::No);
+        assert_eq!(client.cmd(line).timeout(TIMEOUT).await.unwrap_err().executed(), Executed::No);
+    }
+    client.get("n").await.unwrap();
+    assert_eq!(server.calls(&["publish", "spublish"]), 0);
+    server.call(&["REPLICAOF", "NO", "ONE"]);
+    client.publish("a", 1).await.unwrap();
 }
 
 async fn wait_delays_no_other_task_and_fails_with_its_connection(binary: &Path) {
@@ -189,4 +256,26 @@ async fn cache_does_not_outlive_keys_and_fields(binary: &Path) {
         assert_eq!(value, client.cmd(read).await.unwrap(), "{read}");
     }
     assert_eq!(client.stats().cache_hits, 1, "only the last hash has no TTL");
+}
+
+#[tokio::test]
+async fn cache_does_not_outlive_set_members() {
+    let Some(binary) = crate::support::tsubame() else { return };
+    let server = Server::start(&binary, &["--enable-debug-command", "yes"]);
+    assert_eq!(server.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"]), "+OK\r\n");
+    let client = server.builder().client_side_cache(1 << 20).connect().await.unwrap();
+    let reads = "SISMEMBER 0 a,SMISMEMBER 1 c a,SMEMBERS 2,SUNION 3,SINTERCARD 1 4,ZUNION 1 5,\
+        SEXPIRETIME 6 MEMBERS 1 a,SMISMEMBER 7 b c";
+    let cached = client.cached(MAX_WAIT);
+    for (key, read) in reads.split(',').enumerate() {
+        client.sadd(key, ["a", "b"]).await.unwrap();
+        client.cmd(&format!("SPEXPIRE {key} 500 MEMBERS 1 a")).await.unwrap();
+        cached.run(commands::cmd(read)).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_millis(502)).await;
+    for read in reads.split(',') {
+        let value = cached.run(commands::cmd(read)).await.unwrap();
+        assert_eq!(value, client.cmd(read).await.unwrap(), "{read}");
+    }
+    assert_eq!(client.stats().cache_hits, 1, "only the last read involves no TTL");
 }

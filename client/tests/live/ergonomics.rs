@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use tsubame_client::{Client, Error, FromReply, Json, Mode, Result, Value, commands};
+use tsubame_client::{CacheAside, Client, Error, FromReply, Json, Mode, Result, Value, commands};
 
 use crate::on_both_servers;
 use crate::support::{Cluster, Server};
@@ -18,6 +18,8 @@ on_both_servers! {
     raw_commands_accept_lists_and_common_types,
     replies_convert_to_vectors_and_numbers,
     options_select_the_reply_type,
+    system_times_use_the_unit_of_the_parameter,
+    cached_values_and_scores_convert,
     error_messages_suggest_a_fix,
     slowlog_includes_the_trace_id,
 }
@@ -281,4 +283,39 @@ fn slowlog_command(entry: &Value) -> String {
     assert_eq!(parts.len(), 6, "clients rely on the number of fields");
     let words = parts[3].as_slice().unwrap().iter().filter_map(Value::as_str);
     words.collect::<Vec<_>>().join(" ")
+}
+
+async fn system_times_use_the_unit_of_the_parameter(binary: &Path) {
+    let server = Server::start(binary, &[]);
+    let client = Client::connect(&server.addr()).await.unwrap();
+    let (exact, rounded) = (4_000_000_000_500, 4_000_000_001_000);
+    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(exact);
+    let expiry = async || client.pexpiretime("k").as_::<u64>().await.unwrap();
+    client.set("k", 1).pxat(time).await.unwrap();
+    assert_eq!(expiry().await, exact);
+    client.expireat("k", time).await.unwrap();
+    assert_eq!(expiry().await, rounded);
+    client.pexpireat("k", time).await.unwrap();
+    assert_eq!(expiry().await, exact);
+    client.getex("k").exat(time).await.unwrap();
+    assert_eq!(expiry().await, rounded);
+    client.set("k", 1).exat(SystemTime::UNIX_EPOCH).await.unwrap();
+    assert_eq!(client.get("k").await.unwrap(), None);
+}
+
+async fn cached_values_and_scores_convert(binary: &Path) {
+    const TTL: Duration = Duration::from_secs(600);
+    let server = Server::start(binary, &[]);
+    let client = server.builder().client_side_cache(1 << 20).connect().await.unwrap();
+    let cache = CacheAside::new(&client, TTL);
+    for n in [1, 2] {
+        let value: Result<Json<[u8; 1]>> = cache.get_or_load("k", async || Ok(Json([n]))).await;
+        assert_eq!(value.unwrap().0, [1]);
+        assert_eq!(client.cached(TTL).get("k").as_::<String>().await.unwrap(), "[1]");
+    }
+    assert_eq!(client.stats().cache_hits, 1);
+    for score in ["2", "0", "-100", "2.05", "inf"] {
+        client.cmd("ZADD z").args([score, "a"]).await.unwrap();
+        assert_eq!(client.zscore("z", "a").as_::<String>().await.unwrap(), score);
+    }
 }

@@ -22,6 +22,8 @@ pub(super) enum Layout {
     GroupBehindProxy,
     /// A primary and a replica behind a proxy that leaves existing connections open.
     Proxy,
+    /// The user may not send `INFO`.
+    ProxyWithAcl,
     /// A primary and a replica, with a host name for the primary.
     Name,
     /// A primary and a replica that are both seeds.
@@ -80,13 +82,14 @@ impl Resolver for Pointer {
 
 impl Deployment {
     pub(super) async fn start(binary: &Path, layout: Layout) -> Self {
-        if layout == Layout::ClusterWithAcl {
-            let cluster = Box::pin(Self::start(binary, Layout::Cluster)).await;
+        if matches!(layout, Layout::ClusterWithAcl | Layout::ProxyWithAcl) {
+            let base = if layout == Layout::ProxyWithAcl { Layout::Proxy } else { Layout::Cluster };
+            let base = Box::pin(Self::start(binary, base)).await;
             let user = "ACL SETUSER app on >secret ~{b}* &* +@all -@dangerous";
-            for node in cluster.shard.iter().chain(&cluster.others) {
+            for node in base.shard.iter().chain(&base.others) {
                 expect_ok(node, &user.split(' ').collect::<Vec<_>>()).await;
             }
-            return Self { url: format!("redis://app:secret@{}", cluster.url), ..cluster };
+            return Self { url: format!("redis://app:secret@{}", base.url), ..base };
         }
         let list = |ports: Vec<u16>| {
             ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
@@ -119,7 +122,9 @@ impl Deployment {
             Layout::Sentinel | Layout::Group => {
                 format!("redis+sentinel://{}/shop", list(sentinels))
             }
-            Layout::Proxy | Layout::GroupBehindProxy => primary.clone().start_proxy().await,
+            Layout::Proxy | Layout::ProxyWithAcl | Layout::GroupBehindProxy => {
+                primary.clone().start_proxy().await
+            }
             Layout::Name => "primary.example:6379".to_owned(),
         };
         let deployment = Self { binary: binary.into(), layout, shard, others, primary, url };

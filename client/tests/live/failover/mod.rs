@@ -10,6 +10,7 @@ use std::time::Duration;
 use deployments::{Deployment, Fault, Layout};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
+use tsubame_client::{Event, Executed, Mode};
 
 use crate::support::MAX_WAIT;
 
@@ -37,12 +38,14 @@ table! {
     tsubame_group: tsubame(), Group;
     tsubame_group_behind_proxy: tsubame(), GroupBehindProxy;
     tsubame_proxy: tsubame(), Proxy;
+    tsubame_proxy_with_acl: tsubame(), ProxyWithAcl;
     tsubame_name: tsubame(), Name;
     tsubame_seeds: tsubame(), Seeds;
     valkey_cluster: valkey(), Cluster;
     valkey_cluster_with_acl: valkey(), ClusterWithAcl;
     valkey_sentinel: valkey(), Sentinel;
     valkey_proxy: valkey(), Proxy;
+    valkey_proxy_with_acl: valkey(), ProxyWithAcl;
     valkey_name: valkey(), Name;
     valkey_seeds: valkey(), Seeds;
 }
@@ -82,10 +85,22 @@ async fn check(binary: PathBuf, layout: Layout, fault: Fault) {
         times
     };
     reach(1, deployment.primary().addr()).await;
+    let idle = deployment.builder().boot_timeout(MAX_WAIT).connect().await.unwrap();
+    idle.publish("{b}idle", 1).timeout(MAX_WAIT).await.unwrap();
+    // After this, the idle publisher sends no more heartbeats.
+    tokio::time::sleep(Duration::from_millis(2500)).await;
     deployment.inject(fault).await;
     let times = reach(2, deployment.primary().addr()).await;
     let writer = times.iter().find(|(style, _)| *style == "write").unwrap().1;
     let delays: Vec<_> = times.iter().map(|(style, at)| (style, *at - writer)).collect();
     eprintln!("{layout:?}, {fault:?}: writer {:?}, then {:?}", writer - times[0].1, delays.last());
     assert!(delays.iter().all(|(_, delay)| *delay <= TOLERANCE), "{delays:?}");
+
+    let direct = deployment.primary().builder().mode(Mode::Standalone).connect().await.unwrap();
+    let mut subscription = direct.subscribe("{b}idle").await.unwrap();
+    while let Err(error) = idle.publish("{b}idle", 2).await {
+        assert!(error.executed() == Executed::No && writer.elapsed() < MAX_WAIT, "{error}");
+    }
+    let event = timeout(MAX_WAIT, subscription.next()).await.expect("the message arrives");
+    assert!(matches!(event, Some(Event::Message(_))), "{event:?}");
 }

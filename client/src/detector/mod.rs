@@ -8,13 +8,16 @@
 //! All rates depend only on time, never on the number of requests. The detector does not request
 //! the topology: it raises hints, like any request.
 
+mod anonymous;
+mod publish;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use rand::seq::IteratorRandom;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::addr::NodeAddr;
@@ -31,6 +34,8 @@ use crate::topology::{Candidate, Kind, Node, Snapshot};
 use crate::value::Value;
 use crate::view::{Core, View};
 
+pub(crate) use publish::PublishCheck;
+
 /// The minimum time between two checks of a node.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// During a long outage, the time between checks is this fraction of its duration, up to
@@ -44,14 +49,17 @@ const HINT_INTERVAL: Duration = Duration::from_secs(1);
 const HEARTBEATS: u32 = 3;
 
 /// Starts a monitor for each node that the registry creates.
-pub(crate) async fn run(core: Arc<Core>, mut nodes: mpsc::UnboundedReceiver<Weak<NodeHandle>>) {
-    let detector = Arc::new(Detector { core, is_key_probe_denied: AtomicBool::new(false) });
-    while let Some(node) = nodes.recv().await {
-        detector.core.lifecycle.spawn(Monitor::new(detector.clone()).run(node));
-    }
+pub(crate) fn start(core: &Arc<Core>, mut nodes: mpsc::UnboundedReceiver<Weak<NodeHandle>>) {
+    let detector = Arc::new(Detector { core: core.clone(), is_key_probe_denied: false.into() });
+    core.detector.get_or_init(|| Arc::downgrade(&detector));
+    core.lifecycle.spawn(async move {
+        while let Some(node) = nodes.recv().await {
+            detector.core.lifecycle.spawn(Monitor::new(detector.clone()).run(node));
+        }
+    });
 }
 
-struct Detector {
+pub(crate) struct Detector {
     core: Arc<Core>,
     /// Whether the servers reject the probe with a key, as for a user with key patterns.
     is_key_probe_denied: AtomicBool,
@@ -73,12 +81,15 @@ struct Monitor {
     idle_replies: u64,
     suspect_since: Option<Instant>,
     hinted_at: Option<Instant>,
+    /// Held while [`anonymous`] watches the node.
+    watch_permit: Arc<Semaphore>,
 }
 
 impl Monitor {
     fn new(detector: Arc<Detector>) -> Self {
         let (key, heartbeat_at, idle_replies, suspect_since, hinted_at) = Default::default();
-        Self { detector, key, heartbeat_at, idle_replies, suspect_since, hinted_at }
+        let watch_permit = Arc::new(Semaphore::new(1));
+        Self { detector, key, heartbeat_at, idle_replies, suspect_since, hinted_at, watch_permit }
     }
 
     /// Runs until the node is dropped.
@@ -104,8 +115,9 @@ impl Monitor {
         let view = core.view.load_full();
         let entry = view.snapshot.nodes().iter().find(|entry| entry.addr == *node.addr());
         node.pool.close_expired();
-        self.select_key(&view.snapshot, entry);
+        self.key = select_key(&view.snapshot, entry, self.key.take());
         self.send_heartbeat(&node);
+        anonymous::watch_if_needed(&core, &node, &self.watch_permit);
         let is_demoted = node.info.health.take_demotion() && entry.is_some_and(|it| !it.replica);
         let is_suspect = node.is_suspect();
         if is_suspect {
@@ -137,23 +149,12 @@ impl Monitor {
         }
     }
 
-    /// Keeps `key` in the shard of the node. Outside a cluster, there is no key.
-    fn select_key(&mut self, snapshot: &Snapshot, entry: Option<&Node>) {
-        let entry = entry.filter(|_| snapshot.kind() == Kind::Cluster);
-        self.key = entry.and_then(|entry| {
-            let primary = Some(snapshot.shards()[entry.shard].primary);
-            let new_keys = (0..u32::MAX).map(|n| format!("tsubame-client:probe:{n}"));
-            let mut keys = self.key.take().into_iter().chain(new_keys);
-            keys.find(|key| snapshot.primary_of(Slot::of(key.as_bytes())) == primary)
-        });
-    }
-
     /// Sends a heartbeat if one is due, and schedules the next one.
     fn send_heartbeat(&mut self, node: &Arc<NodeHandle>) {
         let health = &node.info.health;
         let is_needed = health.has_listeners() || health.needs_heartbeat() || !health.is_serving();
-        // A demoted standalone server still serves reads and `PUBLISH`, so only its role shows that
-        // a client which sends nothing else has to move.
+        // A demoted standalone server still serves reads, so only its role shows that a client
+        // which sends nothing else has to move.
         let checks_role = node.info.is_movable() && node.muxes().any(|mux| mux.is_connected());
         let replies = node.muxes().map(|mux| mux.successes()).sum();
         let is_in_use = checks_role && replies > self.idle_replies;
@@ -222,18 +223,12 @@ impl Detector {
         let Some(permit) = permit.ok().filter(|_| !mux.is_suspect()) else { return false };
         let slot = key.map(|key| Slot::of(key.as_bytes()));
         let key = key.filter(|_| !self.is_key_probe_denied.load(Ordering::Relaxed));
-        // Unlike other reads, `MEMORY USAGE` does not count as a miss in the server's statistics.
-        let mut body = Body::new(if key.is_some() { &known::MEMORY_USAGE } else { &known::HELLO });
-        body.push(key.unwrap_or("3").as_bytes());
-        let mut bodies = vec![body];
+        let mut bodies = vec![probe_command(key)];
         if kind == Probe::Heartbeat && slot.is_some() && key.is_none() {
             // The role does not show whether the node still belongs to its cluster.
             bodies.push(Body::new(&known::CLUSTER_INFO));
         }
-        // The probe outlasts `unresponsive_after`, so that the silence lasts for several checks.
-        let patience = self.core.config.unresponsive_after;
-        let deadline = Instant::now() + patience + patience / HEARTBEATS;
-        let pending = mux.submit_many(bodies.iter(), SendOptions::new(deadline));
+        let pending = mux.submit_many(bodies.iter(), self.probe_options());
         let (detector, node) = (self.clone(), Arc::downgrade(node));
         self.core.lifecycle.spawn(async move {
             if let ((replies, None), Some(node)) = (pending.replies().await, node.upgrade()) {
@@ -243,6 +238,12 @@ impl Detector {
             drop(permit);
         });
         true
+    }
+
+    /// A probe outlasts `unresponsive_after`, so that the silence lasts for several checks.
+    fn probe_options(&self) -> SendOptions<'static> {
+        let patience = self.core.config.unresponsive_after;
+        SendOptions::new(Instant::now() + patience + patience / HEARTBEATS)
     }
 
     fn handle_reply(&self, node: &NodeHandle, slot: Option<Slot>, reply: &Value) {
@@ -295,6 +296,27 @@ impl Detector {
             node.revoke(grace, |it| matches!(it.usage, Usage::Subscription | Usage::Tracking));
         }
     }
+}
+
+/// Returns a key in the shard of a node, preferably `previous`. Outside a cluster, there is none.
+fn select_key(
+    snapshot: &Snapshot,
+    entry: Option<&Node>,
+    previous: Option<String>,
+) -> Option<String> {
+    let entry = entry.filter(|_| snapshot.kind() == Kind::Cluster)?;
+    let primary = Some(snapshot.shards()[entry.shard].primary);
+    let new_keys = (0..u32::MAX).map(|n| format!("tsubame-client:probe:{n}"));
+    let mut keys = previous.into_iter().chain(new_keys);
+    keys.find(|key| snapshot.primary_of(Slot::of(key.as_bytes())) == primary)
+}
+
+/// Returns the command that asks who owns `key`, or without a key for the role.
+fn probe_command(key: Option<&str>) -> Body {
+    // Unlike other reads, `MEMORY USAGE` does not count as a miss in the server's statistics.
+    let mut body = Body::new(if key.is_some() { &known::MEMORY_USAGE } else { &known::HELLO });
+    body.push(key.unwrap_or("3").as_bytes());
+    body
 }
 
 /// Returns the error with which a node that reports this `CLUSTER INFO` would answer a key.
