@@ -54,7 +54,9 @@ def check_deb(server: Path, work: Path) -> None:
     # Emulate how systemd starts the unit.
     unit = (root / "lib/systemd/system/tsubame.service").read_text()
     command = re.search(r"^ExecStart=(.*)$", unit, re.M)[1].split()
-    inside("install", "-d", "-o", "tsubame", "/var/lib/tsubame")
+    command += ["--logfile", re.search(r"^# logfile (.*)", (HERE / "tsubame.conf").read_text(), re.M)[1]]
+    for kind, parent in (("State", "/var/lib/"), ("Logs", "/var/log/")):
+        inside("install", "-d", "-o", "tsubame", parent + re.search(rf"^{kind}Directory=(.*)", unit, re.M)[1])
     notified = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     notified.settimeout(60)
     notified.bind(f"{root}/run/notify")
@@ -69,6 +71,7 @@ def check_deb(server: Path, work: Path) -> None:
     service.terminate()
     assert service.wait(60) == 0
     assert (root / "var/lib/tsubame/dump.rdb").exists()
+    assert "Ready to accept" in (root / "var/log/tsubame/tsubame.log").read_text()
 
     def has_rewritten_config() -> bool:
         return "maxmemory 77mb" in (root / "etc/tsubame/tsubame.conf").read_text()
@@ -78,4 +81,4 @@ def check_deb(server: Path, work: Path) -> None:
     inside(*dpkg, "--remove", "tsubame")
     assert has_rewritten_config() and not (root / "usr/bin/tsubame").exists()
     inside(*dpkg, "--purge", "tsubame")
-    assert not (root / "etc/tsubame").exists() and not (root / "var/lib/tsubame").exists()
+    assert not any((root / parent / "tsubame").exists() for parent in ("etc", "var/lib", "var/log"))
