@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use tsubame_base::shard::WakeSet;
 use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::{ClusterHandle, NodeId};
-use tsubame_config::{AppendFsync, ClusterConsistency};
+use tsubame_config::{AppendFsync, ClusterConsistency, Config};
 use tsubame_consensus::{
     Blob, Consensus, ConsensusError, Fault, Fsync, LoadedData, Options, Origin, Section, ServerRole,
 };
@@ -65,11 +65,17 @@ pub fn record_loaded_data(server: &Server) {
     }
 }
 
-/// Reports a clean shutdown, after replication has stopped and the files are closed.
+/// Reports a clean shutdown, after replication has stopped and the AOF is closed.
 pub fn record_shutdown(server: &Server) {
     if let Some(consensus) = server.consensus.get() {
-        consensus.record_shutdown(position(server));
+        consensus.record_shutdown(position(server), syncs_always(&server.config));
     }
+}
+
+fn syncs_always(config: &Config) -> bool {
+    config.appendonly.get()
+        && config.appendfsync.get() == AppendFsync::Always
+        && !config.no_appendfsync_on_rewrite.get()
 }
 
 fn position(server: &Server) -> (String, u64) {
@@ -89,13 +95,15 @@ impl tsubame_consensus::Host for Host {
         let (server, config) = (&self.server, &self.server.config);
         // Read first, because it can advance without an fsync after the settings have changed.
         let synced = server.engine.durable_offset.synced();
-        let is_always = config.appendonly.get()
-            && config.appendfsync.get() == AppendFsync::Always
-            && !config.no_appendfsync_on_rewrite.get();
-        match () {
-            () if !is_always => Fsync::Off,
-            () if Persistence::of(server).aof.has_base() => Fsync::UpTo(synced),
-            () => Fsync::Unavailable,
+        let aof = &Persistence::of(server).aof;
+        // A node that is shutting down acknowledges only synced data, so that its incarnation
+        // survives a kill at the end of a grace period.
+        let is_stopping = aof.is_shutting_down() && config.appendonly.get();
+        match (syncs_always(config), aof.has_base()) {
+            (true, true) => Fsync::UpTo(synced),
+            (true, false) => Fsync::Unavailable,
+            (false, true) if is_stopping => Fsync::UpTo(synced),
+            (false, _) => Fsync::Off,
         }
     }
 

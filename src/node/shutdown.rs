@@ -8,11 +8,15 @@
 //! 2. With `FAILOVER`, tell a replica to take over, using Valkey's protocol, and wait for it within
 //!    the same timeout.
 //! 3. Save the data and stop the workers.
+//!
+//! A supervisor may kill the process during any of these steps, so a slow step first makes the AOF
+//! durable. With strong consistency, that also records the clean stop.
 
 use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGALRM, SIGINT, SIGTERM};
@@ -33,6 +37,10 @@ use crate::server::{PauseKind, PausePurpose, Server};
 /// If it is not, an election follows the exit.
 const GROUP_HANDOVER_MS: u64 = 2000;
 
+/// A wait for replicas is slow after this time. Recording the stop delays commits by a few fsyncs,
+/// which a prompt handover should not have to wait for.
+const SLOW_WAIT: Duration = Duration::from_millis(500);
+
 /// Called if the shutdown fails or is aborted.
 type FailureCallback = Box<dyn FnOnce(&Server) + Send>;
 
@@ -45,6 +53,7 @@ pub struct Shutdown {
 /// A shutdown that is waiting for replicas.
 struct PendingShutdown {
     flags: ShutdownFlags,
+    started: Instant,
     /// The Unix time at which the wait ends.
     deadline_ms: u64,
     /// No write is running any more, so the final log offset is known.
@@ -115,6 +124,8 @@ pub fn check_shutdown(server: &Server) {
     if let Some(PendingShutdown { flags, on_failure, .. }) = pending.take_if(is_wait_over) {
         drop(pending);
         save_and_stop(server, flags, on_failure);
+    } else if pending.as_ref().is_some_and(|it| it.started.elapsed() >= SLOW_WAIT) {
+        Persistence::of(server).aof.set_shutting_down(true);
     }
 }
 
@@ -158,6 +169,7 @@ pub fn shut_down(
     let on_failure: Vec<FailureCallback> = vec![Box::new(on_failure)];
     *pending = Some(PendingShutdown {
         flags,
+        started: Instant::now(),
         deadline_ms,
         are_writes_paused: false,
         has_successor: false,
@@ -252,6 +264,7 @@ pub fn abort_shutdown(server: &Server) -> bool {
 
 /// Resumes writes and runs the failure callbacks.
 fn cancel_shutdown(server: &Server, on_failure: Vec<FailureCallback>) {
+    Persistence::of(server).aof.set_shutting_down(false);
     server.end_pause(PausePurpose::Shutdown);
     on_failure.into_iter().for_each(|on_failure| on_failure(server));
 }
@@ -283,6 +296,7 @@ fn save_and_stop(
         notify_and_stop(server);
         return ShutdownStatus::Stopping;
     }
+    aof.set_shutting_down(true);
     // The final snapshot must not wait for the copy of a slot.
     server.slot_migrations.cancel_exports();
     save_on_shutdown(server, move |server, is_saved| {

@@ -149,12 +149,13 @@ pub(super) fn watch_config(server: &Arc<Server>) {
     server.config.on_change(&["replica-read-only"], record);
 }
 
-/// Closes the AOF, and then writes the checkpoint if tiered storage is enabled. The workers must
-/// have stopped.
-pub fn close_files(server: &Server) {
+/// Closes the AOF and calls `on_durable`. Then writes the checkpoint if tiered storage is enabled,
+/// which can take long. The workers must have stopped.
+pub fn close_files(server: &Server, on_durable: impl FnOnce(&Server)) {
     let persistence = Persistence::of(server);
     let had_complete_aof = persistence.aof.has_base() && persistence.aof.is_at(&server.config);
     persistence.aof.shutdown();
+    on_durable(server);
     let Some(tier) = server.engine.store.tier else { return };
     let are_files_current = if server.config.appendonly.get() {
         had_complete_aof

@@ -59,6 +59,8 @@ pub struct Aof {
     /// The highest log offset that a `WAITAOF` has waited for, here or on the primary.
     requested_sync_offset: AtomicU64,
     is_on: AtomicBool,
+    /// See [`Aof::set_shutting_down`].
+    is_shutting_down: AtomicBool,
     /// Whether a base file exists. Without one, the incremental files are not loaded at startup.
     has_base: AtomicBool,
     pub rewrites: RewriteTracker,
@@ -291,6 +293,17 @@ impl Aof {
         if self.requested_sync_offset.fetch_max(offset, Ordering::AcqRel) < offset {
             self.wake();
         }
+    }
+
+    /// Records that a shutdown is taking time, or was cancelled. The process may be killed
+    /// meanwhile, so the file is fsynced promptly under any policy.
+    pub fn set_shutting_down(&self, is_shutting_down: bool) {
+        self.is_shutting_down.store(is_shutting_down, Ordering::Release);
+        self.wake();
+    }
+
+    pub fn is_shutting_down(&self) -> bool {
+        self.is_shutting_down.load(Ordering::Acquire)
     }
 
     /// Wakes the syncer thread.

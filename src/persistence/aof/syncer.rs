@@ -180,7 +180,8 @@ impl AofSyncer {
         let (has_unsynced, has_failed) = self.with_writer(|it| (it.has_unsynced(), it.sync_failed));
         let aof = &Persistence::of(&self.server).aof;
         let requested = aof.requested_sync_offset.load(Ordering::Acquire);
-        let is_requested = aof.has_base() && requested > self.server.engine.durable_offset.synced();
+        let is_requested = aof.has_base()
+            && (aof.is_shutting_down() || requested > self.server.engine.durable_offset.synced());
         let interval = match self.server.config.appendfsync.get() {
             _ if !has_unsynced => return None,
             AppendFsync::Always => Duration::ZERO,
@@ -198,6 +199,7 @@ impl AofSyncer {
     fn is_sync_suspended(&self) -> bool {
         self.server.config.no_appendfsync_on_rewrite.get()
             && Persistence::of(&self.server).is_snapshotting()
+            && !Persistence::of(&self.server).aof.is_shutting_down()
     }
 
     fn sync_if_due(&mut self) {

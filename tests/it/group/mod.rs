@@ -8,13 +8,14 @@ mod membership;
 mod messages;
 mod security;
 mod sentinel;
+mod shutdown;
 
 use std::cell::Cell;
 
 use crate::cluster::nodes::{call_node, node_text, wait_for_cluster};
 use crate::support::{Client, Server, free_port};
 
-const SECRET: &str = "0123456789abcdef0123456789abcdef";
+pub(crate) const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
 /// The members of the group `mymaster`.
 pub(crate) struct Group {

@@ -229,14 +229,17 @@ impl Consensus {
     }
 
     /// Records the final replication ID and offset, after the last acknowledgement. Blocks.
-    pub fn record_shutdown(&self, (id, offset): (String, u64)) {
+    ///
+    /// `syncs_always` is false if the server has synced its writes only for the shutdown. The next
+    /// run may then load that position from a snapshot too.
+    pub fn record_shutdown(&self, (id, offset): (String, u64), syncs_always: bool) {
         let mut file = self.file.lock();
         let mut state = self.state.lock();
         let incarnation = state.incarnation.filter(|_| state.mode() != Mode::Async);
         let mark = std::mem::replace(&mut state.mark, Mark::Outdated);
         drop(state);
         let condition = match mark {
-            Mark::Synced => Condition::LoadsAof,
+            Mark::Synced if syncs_always => Condition::LoadsAof,
             _ => Condition::LoadsPosition(id, offset),
         };
         if let Some(Err(error)) = incarnation.map(|it| file.save_incarnation(Some((it, condition))))

@@ -103,7 +103,8 @@ impl Server {
     pub(super) fn shut_down(&self) {
         self.write_aof();
         env::disk(|it| it.aof_synced = it.aof.len());
-        self.consensus().record_shutdown(self.position());
+        let syncs_always = self.setup.persistence == Persistence::Always;
+        self.consensus().record_shutdown(self.position(), syncs_always);
     }
 
     /// Returns `true` if a client can read.
