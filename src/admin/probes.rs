@@ -61,15 +61,8 @@ pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeRespons
     if server.cluster.as_ref().is_some_and(|cluster| !cluster.map().has_assigned_slots()) {
         return unavailable("has not joined a cluster\n");
     }
-    // The server takes its role a moment after the cluster state does.
-    let role =
-        server.sharding().map(|it| it.read(|it| (it.may_replace_node(), it.myself().is_replica())));
-    match role {
-        Some((true, _)) => return unavailable("may have to replace a failed node\n"),
-        Some((_, true)) if !server.replication.is_replica() => {
-            return unavailable("synchronizing\n");
-        }
-        _ => {}
+    if server.sharding().is_some_and(|it| it.read(|cluster| cluster.may_replace_node())) {
+        return unavailable("may replace a failed node, and has not copied its shard\n");
     }
     match server.promotion_blocker() {
         Some(PromotionBlocker::IncompleteSync) => return unavailable("synchronizing\n"),

@@ -210,7 +210,9 @@ impl ServiceThreads {
         // No worker is running yet, so no locks are needed. The role must be set before loading,
         // because a replica interprets the files differently.
         match server.config.replicaof.get() {
-            Some((host, port)) => become_replica(server, &mut PendingWrites::default(), host, port),
+            Some((host, port)) => {
+                become_replica(server, &mut PendingWrites::default(), host, port, None)
+            }
             None => apply_cluster_role(server, &mut PendingWrites::default()),
         }
         let replication = replication::start(server.clone())?;

@@ -12,7 +12,7 @@ use tsubame_cluster::bus::{BusHost, PolicyWatch, RpcStream};
 use tsubame_cluster::nodes_conf::{NodesConfError, NodesFile};
 use tsubame_cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
 use tsubame_cluster::state::{Cluster, ReplState, Role};
-use tsubame_cluster::{Clocks, ClusterHandle, SLOTS, SlotSet, bus};
+use tsubame_cluster::{Clocks, ClusterHandle, NodeId, SLOTS, SlotSet, bus};
 use tsubame_config as config;
 use tsubame_config::{Config, ConfigSaveBehavior};
 use tsubame_storage::keyspace::key_slot;
@@ -155,14 +155,26 @@ pub fn apply_cluster_role(server: &Server, log: &mut PendingWrites) {
             repeat_slot_drops(server);
             server.hide_importing_slots();
         }
-        Some(Role::Replica { ip, port }) => replicate(server, log, ip, port),
-        Some(Role::Standby) => replicate(server, log, NO_PRIMARY_HOST.to_owned(), 0),
+        Some(Role::Replica { primary, ip, port }) => {
+            replicate(server, log, ip, port, Some(primary))
+        }
+        Some(Role::Standby) => replicate(server, log, NO_PRIMARY_HOST.to_owned(), 0, None),
     }
 }
 
-fn replicate(server: &Server, log: &mut PendingWrites, host: String, port: u16) {
-    if server.replication.primary().is_none_or(|now| now.host != host || now.port != port) {
-        become_replica(server, log, host, port);
+fn replicate(
+    server: &Server,
+    log: &mut PendingWrites,
+    host: String,
+    port: u16,
+    id: Option<NodeId>,
+) {
+    if server
+        .replication
+        .primary()
+        .is_none_or(|now| now.host != host || now.port != port || now.id != id)
+    {
+        become_replica(server, log, host, port, id);
     }
 }
 

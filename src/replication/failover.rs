@@ -168,7 +168,7 @@ pub(super) fn fail_over_to(
         // External tools match on the end of this line.
         false => tracing::info!("Failover to {host}:{port} time out exceeded, failing over."),
     }
-    become_replica(server, log, host, port);
+    become_replica(server, log, host, port, None);
 }
 
 /// The next step of a failover.

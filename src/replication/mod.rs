@@ -21,6 +21,7 @@ mod peer;
 mod plan;
 mod primary_link;
 mod primary_settings;
+mod primary_users;
 mod role;
 mod service;
 mod snapshots;

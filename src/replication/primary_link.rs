@@ -14,7 +14,7 @@ use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
 
 use super::apply::Applier;
 use super::peer::{connect, primary_credentials};
-use super::{backoff, primary_settings};
+use super::{backoff, primary_settings, primary_users};
 use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::Persistence;
 use crate::persistence::full_sync::FullSync;
@@ -254,6 +254,7 @@ impl PrimaryLink {
         self.set_state(LinkState::Handshake);
         let is_tsubame = self.handshake(&mut connection, (host, port)).await?;
         primary_settings::check(&self.server, &mut connection, is_tsubame).await?;
+        primary_users::copy_if_replacing(&self.server, (host, port)).await;
         match self.send_psync(&mut connection).await? {
             PsyncReply::Continue(id) => {
                 complete_failover(&self.server);

@@ -4,6 +4,7 @@
 //! of the calling executor.
 
 use tsubame_base::shard::WakeSet;
+use tsubame_cluster::NodeId;
 use tsubame_storage::oplog::PendingWrites;
 
 use crate::logging::{self, Role};
@@ -14,11 +15,17 @@ use crate::server::replication::ReplId;
 use crate::session::Message;
 
 /// Makes this server a replica of `host:port`.
-pub fn become_replica(server: &Server, log: &mut PendingWrites, host: String, port: u16) {
+pub fn become_replica(
+    server: &Server,
+    log: &mut PendingWrites,
+    host: String,
+    port: u16,
+    id: Option<NodeId>,
+) {
     server.end_term(false);
     server.config.replicaof.store(Some((host.clone(), port)));
     set_role(server, Role::Replica);
-    server.replication.set_primary(host, port);
+    server.replication.set_primary(host, port, id);
     server.update_log_state(log);
     // During a failover the target is not a primary yet, and would redirect the clients back
     // here.

@@ -57,6 +57,8 @@ pub struct NodesConf {
     pub lost_slots: SlotSet,
     /// The nodes that were forgotten under strong consistency, oldest first.
     pub removed: Vec<NodeId>,
+    /// The former addresses of the nodes at which other nodes have answered.
+    pub lost_addresses: Vec<(NodeId, Address)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -170,6 +172,9 @@ impl NodesConf {
             let ids: Vec<_> = self.removed.iter().map(NodeId::as_str).collect();
             out.push_str(&format!(" removedNodes {}", ids.join(",")));
         }
+        for (id, Address { ip, port, bus_port, .. }) in &self.lost_addresses {
+            out.push_str(&format!(" lostAddress {id}={ip}:{port}@{bus_port}"));
+        }
         out.push('\n');
         out
     }
@@ -224,6 +229,10 @@ impl NodesConf {
             } else if pair[0].eq_ignore_ascii_case("removedNodes") {
                 let ids = pair[1].split(',').map(|id| NodeId::parse(id.as_bytes()));
                 self.removed = ids.collect::<Option<_>>()?;
+            } else if pair[0].eq_ignore_ascii_case("lostAddress") {
+                let (id, address) = pair[1].split_once('=').filter(|it| !it.1.contains(','))?;
+                self.lost_addresses
+                    .push((NodeId::parse(id.as_bytes())?, parse_address(address)?.0));
             } else {
                 tracing::info!("Skipping unknown cluster config variable '{}'", pair[0]);
             }

@@ -221,7 +221,7 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     tracing::info!("REPLICAOF {host}:{port} enabled {origin}");
-    become_replica(server, &mut cx.ks.effects.log, host, port);
+    become_replica(server, &mut cx.ks.effects.log, host, port, None);
     cx.reply.ok();
     Ok(())
 }

@@ -337,6 +337,8 @@ impl LinkState {
 /// The primary that this server replicates.
 #[derive(Debug, Clone)]
 pub struct Primary {
+    /// Its ID in a cluster or group.
+    pub id: Option<NodeId>,
     pub host: String,
     pub port: u16,
     pub link: LinkState,
@@ -745,17 +747,21 @@ impl Replication {
 
     /// Starts to replicate a new primary. The caller holds the global barrier, so nothing more is
     /// applied from the old one.
-    pub fn set_primary(&self, host: String, port: u16) {
+    pub fn set_primary(&self, host: String, port: u16, id: Option<NodeId>) {
         let mut role = self.role.lock();
         role.generation += 1;
         let link = LinkState::Connect;
+        // A node that has moved may have restarted with less data. This copy must keep its standing.
+        let moved = role.primary.take().filter(|old| id.is_some() && old.id == id);
+        let lost = moved.as_ref().filter(|old| old.link != LinkState::Connected);
         role.primary = Some(Primary {
+            id,
             host,
             port,
             link,
             last_io_ms: 0,
-            down_since_ms: monotonic_ms(),
-            was_in_sync: false,
+            down_since_ms: lost.map_or_else(monotonic_ms, |old| old.down_since_ms),
+            was_in_sync: moved.is_some_and(|old| old.was_in_sync),
         });
         self.is_replica.store(true, Ordering::Relaxed);
         self.set_keeps_backlog(true);

@@ -43,6 +43,24 @@ fn replica_takes_over_while_its_crashed_primary_loads() {
     }
 }
 
+/// The replica took the new address for a new primary, and accepted its old snapshot.
+#[test]
+#[ignore = "slow"]
+fn primary_that_restarts_at_another_address_does_not_erase_its_replica() {
+    for load in [&[][..], &SLOW_LOAD] {
+        let mut nodes = cluster_with_replicas();
+        prepare_files(&nodes[0], false);
+        // Only the rules for a restarted primary can cause a failover.
+        for node in &nodes[1..3] {
+            assert_eq!(call_node(node, "CONFIG SET cluster-node-timeout 600000"), "+OK");
+        }
+        nodes[0].kill();
+        nodes[0].port = free_port();
+        nodes[0].spawn_again(&[&options()[..], load].concat());
+        wait_until("the replica serves", || call_node(&nodes[3], "GET b") == "\"last\"");
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn older_replica_waits_for_its_loading_primary() {
@@ -73,6 +91,7 @@ fn older_replica_waits_for_its_loading_primary() {
 fn shard_survives_the_loss_of_each_directory_in_turn() {
     let mut nodes = cluster_with_replicas();
     assert_replies(&mut nodes[0].client(), &[("SET b kept", "+OK"), ("WAIT 1 0", ":1")]);
+    assert_eq!(call_node(&nodes[0], "ACL SETUSER app on >secret (+get ~b)"), "+OK");
     let seed = format!("127.0.0.1:{}", nodes[1].port);
     for index in [3, 0] {
         let (mut server, port) = (nodes.remove(index), free_port());
@@ -86,6 +105,14 @@ fn shard_survives_the_loss_of_each_directory_in_turn() {
         let node = AdminServer { server, port };
         wait_until("the node is ready", || node.get("/ready").status == 200);
         assert_eq!(call_node(&node.server, "DBSIZE"), ":1");
+        assert_replies(
+            &mut node.server.client(),
+            &[
+                ("AUTH app secret", "+OK"),
+                ("EXISTS b", "-NOPERM User app has no permissions to run the 'exists' command"),
+            ],
+        );
+        assert_eq!(call_node(&node.server, "ACL DRYRUN app GET b"), "+OK");
         nodes.insert(index, node.server);
         wait_until("the old ID is forgotten", || {
             nodes.iter().all(|node| !node_text(node, "CLUSTER NODES").contains(&old))

@@ -62,6 +62,8 @@ pub struct ReplState {
 pub enum Role {
     Primary,
     Replica {
+        /// The ID of the primary. Its address can change while the data stays valid.
+        primary: NodeId,
         ip: String,
         port: u16,
     },
@@ -151,10 +153,10 @@ impl Cluster {
             let is_primary = self.myself().is_primary() || self.failover.promotion_epoch.is_some();
             return is_primary.then_some(Role::Primary);
         };
-        let address = &self.node(primary).address;
+        let &super::Node { id: primary, ref address, .. } = self.node(primary);
         let port = address.data_port(self.settings.tls_replication);
         let is_known = !address.ip.is_empty() && port != 0;
-        let replica = is_known.then(|| Role::Replica { ip: address.ip.clone(), port });
+        let replica = is_known.then(|| Role::Replica { primary, ip: address.ip.clone(), port });
         replica.or(self.is_standby().then_some(Role::Standby))
     }
 

@@ -43,6 +43,11 @@ impl Cluster {
         for saved in &conf.nodes {
             cluster.load_relations(saved);
         }
+        for (id, address) in &conf.lost_addresses {
+            if let Some(key) = cluster.find(id) {
+                cluster.node_mut(key).lost_address = Some(Box::new(address.clone()));
+            }
+        }
         // In a file that was edited by hand, the current epoch may be lower than a config epoch.
         cluster.current_epoch = cluster.max_epoch();
         cluster.votes = cluster.restore_votes(conf.last_vote_epoch);
@@ -137,6 +142,9 @@ impl Cluster {
             recovery_offset,
             lost_slots,
             removed: self.removed.clone(),
+            lost_addresses: (self.nodes.values().filter(|node| node.has_flag(NodeFlags::NOADDR)))
+                .filter_map(|node| Some((node.id, *node.lost_address.clone()?)))
+                .collect(),
         }
     }
 

@@ -18,17 +18,19 @@ pub(super) enum Placement {
     Unknown,
     /// Each [`Node::predecessor`] holds what that node has said.
     Reported,
+    /// This node has joined the shard of its predecessor, and has not synchronized yet.
+    Replacing,
     /// Since its start, this node has had a role or has been reset. It stays where it is put.
     Fixed,
 }
 
 /// The new node's side.
 impl Cluster {
-    /// Returns `true` if this node has no role, and is not known to be a spare. It may stand for a
-    /// lost copy of a shard, so it must not count as ready.
+    /// Returns `true` if this node may stand for a lost copy of a shard, and has not copied that
+    /// shard yet. It must not count as ready.
     pub fn may_replace_node(&self) -> bool {
         match self.placement {
-            Placement::Unknown => true,
+            Placement::Unknown | Placement::Replacing => true,
             Placement::Reported => self.predecessors().next().is_some(),
             Placement::Fixed => false,
         }
@@ -36,7 +38,7 @@ impl Cluster {
 
     /// Pings a primary at each tick, because the reports arrive in replies.
     pub(super) fn ask_for_predecessor(&mut self) {
-        if !self.may_replace_node() {
+        if !self.may_replace_node() || self.placement == Placement::Replacing {
             return;
         }
         let idle = self.nodes.values().filter(|node| node.is_voting() && node.ping_sent == 0);
@@ -47,7 +49,7 @@ impl Cluster {
 
     /// Records what a heartbeat of `sender` says about the predecessor of this node.
     pub(super) fn record_predecessor(&mut self, sender: NodeKey, extensions: &[Extension]) {
-        if self.placement == Placement::Fixed {
+        if matches!(self.placement, Placement::Replacing | Placement::Fixed) {
             return;
         }
         let report = extensions.iter().find_map(|extension| match extension {
@@ -65,7 +67,10 @@ impl Cluster {
         let node = self.node_mut(sender);
         node.predecessor = report.or(node.predecessor);
         // Redis and Valkey send no reports.
-        if report.is_some() || node.is_foreign && node.is_voting() {
+        let is_foreign = node.is_foreign && node.is_voting();
+        if report.is_some()
+            || is_foreign && self.nodes.values().all(|it| it.is_foreign || !it.is_voting())
+        {
             self.placement = Placement::Reported;
         }
     }
@@ -73,7 +78,11 @@ impl Cluster {
     /// Makes this node a replica of the shard of its predecessor, as soon as that is safe.
     pub(super) fn replace_predecessor(&mut self) {
         let me = self.myself();
-        if !is_spare(me) || self.settings.is_group || self.is_observer {
+        let is_replacing = self.placement == Placement::Replacing;
+        if is_replacing && me.is_replica() && !self.repl.is_streaming {
+            return;
+        }
+        if is_replacing || !is_spare(me) || self.settings.is_group || self.is_observer {
             self.placement = Placement::Fixed;
             return;
         }
@@ -90,7 +99,7 @@ impl Cluster {
         });
         if let Some((id, primary)) = found {
             tracing::info!("Replacing node {id} as a replica of {}", self.node(primary));
-            self.placement = Placement::Fixed;
+            self.placement = Placement::Replacing;
             self.become_replica_of(primary, true);
         }
     }

@@ -3,6 +3,7 @@
 use super::failover::{is_healthy, is_primary, with_replicas};
 use super::{Simulation, with_seeds};
 use crate::NodeId;
+use crate::nodes_conf::NodesConf;
 use crate::slot_map::SlotMap;
 
 const NODE_TIMEOUT: u64 = 2000;
@@ -168,6 +169,26 @@ fn cluster_recovers_quickly_from_the_loss_of_a_third_of_its_nodes() {
         sim.run_until(NODE_TIMEOUT + 1500, |sim| {
             lost().all(|shard| is_primary(sim, SHARDS + shard)) && is_healthy(sim)
         });
+    });
+}
+
+#[test]
+fn predecessor_is_known_after_a_restart_of_the_primaries() {
+    with_seeds(3, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        sim.kill(3);
+        sim.run(50);
+        sim.restart_empty(3);
+        for node in 0..3 {
+            sim.run(2 * NODE_TIMEOUT);
+            sim.kill(node);
+            sim.run(50);
+            let text = sim.nodes[node].saved.to_text();
+            sim.nodes[node].saved = NodesConf::parse(&text).expect("a valid file");
+            sim.restart(node);
+        }
+        sim.meet(3, 1);
+        sim.run_until(4 * NODE_TIMEOUT, |sim| sim.nodes[3].primary_port == Some(7000));
     });
 }
 
