@@ -12,7 +12,7 @@ use tsubame_cluster::bus::{BusHost, PolicyWatch, RpcStream};
 use tsubame_cluster::nodes_conf::{NodesConfError, NodesFile};
 use tsubame_cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
 use tsubame_cluster::state::{Cluster, ReplState, Role};
-use tsubame_cluster::{Clocks, ClusterHandle, SLOTS, SlotSet, bus};
+use tsubame_cluster::{Clocks, ClusterHandle, NodeId, SLOTS, SlotSet, bus};
 use tsubame_config as config;
 use tsubame_config::{Config, ConfigSaveBehavior};
 use tsubame_storage::keyspace::key_slot;
@@ -20,6 +20,7 @@ use tsubame_storage::oplog::PendingWrites;
 use tsubame_transport::tls::TlsContext;
 
 use crate::dispatch::{Executor, drop_slots, on_worker, repeat_slot_drops, under_barrier};
+use crate::persistence::Persistence;
 use crate::replication::{become_primary, become_replica};
 use crate::server::command::Stop;
 use crate::server::replication::{LinkState, NO_PRIMARY_HOST};
@@ -72,7 +73,7 @@ pub fn prepare(config: &Config) -> Result<Option<PreparedNode>, ClusterStartErro
     }
     let settings = Arc::new(settings(config));
     let (file, conf) = NodesFile::open(&path)?;
-    let port = settings.bus_listen_port().ok_or(ClusterStartError::PortTooHigh)?;
+    let port = bus_port(config)?;
     let (seed, now) = (rand::random(), monotonic_ms());
     let cluster = match &conf {
         Some(conf) => Cluster::load(conf, settings.clone(), seed, now),
@@ -88,14 +89,17 @@ pub fn prepare(config: &Config) -> Result<Option<PreparedNode>, ClusterStartErro
     handle.save(true).map_err(ClusterStartError::Save)?;
     apply_save_behavior(&handle, config);
     let addresses = config.bind.get();
-    if addresses.is_empty() {
-        return Err(ClusterStartError::NoAddress);
-    }
     let listeners = bus::bind(addresses.iter(), port).map_err(|error| {
         tracing::warn!("Could not create the cluster bus listening socket: {error}");
         ClusterStartError::Listen(port)
     })?;
     Ok(Some(PreparedNode { handle: Arc::new(handle), listeners }))
+}
+
+/// Returns the port on which the bus listens. Fails if the settings give it no port or no address.
+pub fn bus_port(config: &Config) -> Result<u16, ClusterStartError> {
+    let port = settings(config).bus_listen_port().ok_or(ClusterStartError::PortTooHigh)?;
+    if config.bind.get().is_empty() { Err(ClusterStartError::NoAddress) } else { Ok(port) }
 }
 
 fn apply_save_behavior(handle: &ClusterHandle, config: &Config) {
@@ -151,14 +155,26 @@ pub fn apply_cluster_role(server: &Server, log: &mut PendingWrites) {
             repeat_slot_drops(server);
             server.hide_importing_slots();
         }
-        Some(Role::Replica { ip, port }) => replicate(server, log, ip, port),
-        Some(Role::Standby) => replicate(server, log, NO_PRIMARY_HOST.to_owned(), 0),
+        Some(Role::Replica { primary, ip, port }) => {
+            replicate(server, log, ip, port, Some(primary))
+        }
+        Some(Role::Standby) => replicate(server, log, NO_PRIMARY_HOST.to_owned(), 0, None),
     }
 }
 
-fn replicate(server: &Server, log: &mut PendingWrites, host: String, port: u16) {
-    if server.replication.primary().is_none_or(|now| now.host != host || now.port != port) {
-        become_replica(server, log, host, port);
+fn replicate(
+    server: &Server,
+    log: &mut PendingWrites,
+    host: String,
+    port: u16,
+    id: Option<NodeId>,
+) {
+    if server
+        .replication
+        .primary()
+        .is_none_or(|now| now.host != host || now.port != port || now.id != id)
+    {
+        become_replica(server, log, host, port, id);
     }
 }
 
@@ -207,6 +223,7 @@ fn settings(config: &Config) -> ClusterSettings {
         allow_replica_migration: config.cluster_allow_replica_migration.get(),
         blacklist_ttl: config.cluster_blacklist_ttl.get().max(0) as u64,
         link_buffer_max: config.cluster_link_sendbuf_limit.get() as usize,
+        is_group: config.is_group(),
     }
 }
 
@@ -253,6 +270,8 @@ impl BusHost for Host {
             is_loading,
             is_promotable: self.server.promotion_blocker().is_none(),
             is_indexing: self.server.search.is_rebuilding(),
+            is_importing: self.server.slot_migrations.is_any_running(true),
+            stored_offset: Persistence::of(&self.server).stored_offset.get().copied(),
             has_aof: self.server.config.appendonly.get(),
         }
     }

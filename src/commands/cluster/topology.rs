@@ -216,9 +216,9 @@ fn replicas(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let (viewer, protocol) = (viewer(cx), cx.reply.version());
     let cache = &cx.server.service::<SlotsReplyCache>();
-    let reply = cluster(cx.server)?.with(|cluster, _| {
-        let shards = describe::slot_shards(cluster, viewer);
-        cache.get(cluster, protocol, shards)
+    let reply = cluster(cx.server)?.read(|cluster| {
+        let view = cluster.former_cluster().unwrap_or(cluster);
+        cache.get(view, cluster.version(), protocol, describe::slot_shards(view, viewer))
     });
     cx.reply.shared_raw(&reply);
     Ok(())
@@ -226,7 +226,8 @@ fn slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 
 fn shards(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let viewer = viewer(cx);
-    let shards = cluster(cx.server)?.with(|cluster, _| describe::shards(cluster, viewer));
+    let shards =
+        cluster(cx.server)?.read(|it| describe::shards(it.former_cluster().unwrap_or(it), viewer));
     cx.reply.array(shards.len());
     // Only Valkey reports the ID of a shard here.
     let has_id = !cx.identity().is_redis();
@@ -380,6 +381,8 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         "    Change the owner or the migration state of <slot>.",
         "SHARDS",
         "    List shards with their slots and nodes.",
+        "SLOT-MEMORY <first slot> <last slot> [SKIPDB <db> [<db> ...]]",
+        "    Measure the memory of the keys in each slot of this shard.",
         "SLOT-STATS (SLOTSRANGE <first slot> <last slot>|ORDERBY <metric> [LIMIT <limit>] [ASC|DESC])",
         "    Report usage statistics for the slots of this shard.",
         "SLOTS",

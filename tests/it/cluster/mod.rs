@@ -1,7 +1,9 @@
 //! Clusters of real processes: membership, slots and failover.
 
 pub(crate) mod failover;
+mod healing;
 pub(crate) mod nodes;
 mod redis_cli;
 mod scan;
+mod slot_memory;
 pub(crate) mod slots;

@@ -1,6 +1,8 @@
 //! The subcommands of the `tsubame` program. `backup/` tests `tsubame backup`.
 
+mod check_config;
 pub(crate) mod cluster;
 mod command_line;
 pub(crate) mod import;
 mod local_cluster;
+mod zones;

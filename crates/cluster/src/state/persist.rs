@@ -19,6 +19,17 @@ impl Cluster {
         seed: u64,
         now: Millis,
     ) -> Cluster {
+        let cluster = Self::restore(conf, settings, seed, now);
+        tracing::info!("Node configuration loaded, I'm {}", cluster.myself().id);
+        cluster
+    }
+
+    pub(super) fn restore(
+        conf: &NodesConf,
+        settings: Arc<ClusterSettings>,
+        seed: u64,
+        now: Millis,
+    ) -> Cluster {
         let mut cluster = Cluster::empty(settings, seed, now);
         cluster.current_epoch = conf.current_epoch;
         cluster.removed.clone_from(&conf.removed);
@@ -32,13 +43,17 @@ impl Cluster {
         for saved in &conf.nodes {
             cluster.load_relations(saved);
         }
+        for (id, address) in &conf.lost_addresses {
+            if let Some(key) = cluster.find(id) {
+                cluster.node_mut(key).lost_address = Some(Box::new(address.clone()));
+            }
+        }
         // In a file that was edited by hand, the current epoch may be lower than a config epoch.
         cluster.current_epoch = cluster.max_epoch();
         cluster.votes = cluster.restore_votes(conf.last_vote_epoch);
         cluster.health.had_slots = !cluster.myself().slots.is_empty();
         cluster.repl.is_loading = true; // Until the server reports otherwise.
         cluster.start_recovery(conf);
-        tracing::info!("Node configuration loaded, I'm {}", cluster.myself().id);
         cluster.apply_announce_settings(None);
         cluster
     }
@@ -127,6 +142,9 @@ impl Cluster {
             recovery_offset,
             lost_slots,
             removed: self.removed.clone(),
+            lost_addresses: (self.nodes.values().filter(|node| node.has_flag(NodeFlags::NOADDR)))
+                .filter_map(|node| Some((node.id, *node.lost_address.clone()?)))
+                .collect(),
         }
     }
 
