@@ -24,16 +24,14 @@ from pathlib import Path
 from checks import chart, debian, haproxy, image, manual, monitoring, release
 from checks.support import AS_ROOT, IN_NAMESPACES, INSIDE, Skipped, run
 
-# The groups run in parallel, each in its own namespaces.
-GROUPS = [
-    [monitoring.check_alert_file, monitoring.check_prometheus],
-    [manual.check_manual, manual.check_bash, manual.check_zsh, manual.check_fish, debian.check_unit, debian.check_deb,
-     image.check_image, image.check_docker_run, image.check_compose, image.check_compose_group,
-     chart.check_chart, chart.check_alerts,
-     release.check_workflows, release.check_tag, release.check_archive, release.check_chart_package,
-     release.check_crate_files, haproxy.check_haproxy],
-]
-CHECKS = {check.__name__.removeprefix("check_"): check for group in GROUPS for check in group}
+CHECKS = {check.__name__.removeprefix("check_"): check for check in [
+    monitoring.check_alert_file, monitoring.check_prometheus,
+    manual.check_manual, manual.check_bash, manual.check_zsh, manual.check_fish, debian.check_unit, debian.check_deb,
+    image.check_image, image.check_docker_run, image.check_compose, image.check_compose_group,
+    chart.check_chart, chart.check_alerts,
+    release.check_workflows, release.check_tag, release.check_archive, release.check_chart_package,
+    release.check_crate_files, haproxy.check_haproxy,
+]}
 
 
 def run_checks(server: Path, directory: Path, names: list[str]) -> None:
@@ -54,27 +52,22 @@ def run_checks(server: Path, directory: Path, names: list[str]) -> None:
             print(outcome, file=outcomes)
 
 
-def run_groups(server: Path, groups: dict[Path, list[str]]) -> None:
-    """Runs each group in its directory, and in new namespaces if they are available.
+def run_isolated(server: Path, directory: Path, names: list[str]) -> None:
+    """Runs the checks in new namespaces if they are available.
 
-    Processes and mounts end with the namespaces. Only then can the directories be deleted.
+    Processes and mounts end with the namespaces. Only then can the directory be deleted.
     """
     unshare = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
     is_root = os.geteuid() == 0
     if not is_root:
         unshare.append("--map-root-user")
     is_available = shutil.which("unshare") and subprocess.run([*unshare, "true"], capture_output=True).returncode == 0
-    processes = []
-    for directory, names in groups.items():
-        directory.mkdir()
-        (directory / "outcomes").touch()
-        if is_available:
-            environment = os.environ | {INSIDE: str(directory), AS_ROOT: "1" if is_root else ""}
-            processes.append(subprocess.Popen([*unshare, sys.executable, __file__, server, *names], env=environment))
-        else:
-            run_checks(server, directory, names)
-    for process in processes:
-        process.wait()
+    (directory / "outcomes").touch()
+    if is_available:
+        environment = os.environ | {INSIDE: str(directory), AS_ROOT: "1" if is_root else ""}
+        subprocess.run([*unshare, sys.executable, __file__, server, *names], env=environment)
+    else:
+        run_checks(server, directory, names)
 
 
 def main() -> int:
@@ -94,10 +87,8 @@ def main() -> int:
         if shutil.which("strip"):
             run("strip", "-o", f"{directory}/tsubame", server)
             server = Path(directory, "tsubame")
-        groups = {Path(directory, str(number)): [name for name in wanted if CHECKS[name] in group]
-                  for number, group in enumerate(GROUPS)}
-        run_groups(server, groups)
-        outcomes = [word for path in groups for word in (path / "outcomes").read_text().split()]
+        run_isolated(server, Path(directory), wanted)
+        outcomes = Path(directory, "outcomes").read_text().split()
     passed, skipped = outcomes.count("ok"), outcomes.count("skipped")
     # A check without an outcome has failed too.
     failed = len(wanted) - passed - skipped

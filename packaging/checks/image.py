@@ -6,7 +6,6 @@ test_docker.py tests the image with Docker.
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import re
@@ -19,13 +18,11 @@ from .support import AS_ROOT, HERE, IN_NAMESPACES, Client, Skipped, assert_notic
 
 
 def image(server: Path, work: Path) -> Path:
-    """Builds the container image once for all groups, and returns its root file system."""
+    """Builds the container image once for all checks, and returns its root file system."""
     require("umoci")
-    directory = work.parent.parent / "image"
-    with directory.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not directory.exists():
-            unpack_image(server, work, directory)
+    directory = work.parent / "unpacked-image"
+    if not directory.exists():
+        unpack_image(server, work, directory)
     return directory / "rootfs"
 
 
