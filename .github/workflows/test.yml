@@ -84,7 +84,7 @@ jobs:
         env:
           SUITE: ${{ matrix.suite }}
 
-  # The tasks of docs/kubernetes.md, with the image of the Dockerfile.
+  # The tasks of docs/docker.md and docs/kubernetes.md, with the image of the Dockerfile.
   kubernetes:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
@@ -96,6 +96,7 @@ jobs:
         with:
           version: v4.2.0
       - run: docker build --tag tsubame:test .
+      - run: sudo packaging/test_docker.py tsubame:test
       - uses: helm/kind-action@v1
         with:
           cluster_name: tsubame

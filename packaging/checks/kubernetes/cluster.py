@@ -20,7 +20,10 @@ INSTALL = "helm install tsubame $CHART --wait --wait-for-jobs"
 
 
 def install(namespace: Namespace, command: str = "") -> Release:
-    namespace.shell(command) if command else namespace.run("Installing")
+    if command:
+        namespace.shell(command)
+    else:
+        namespace.run("Installing")
     release = Release(namespace)
     namespace.run("Connecting")
     return release
@@ -111,6 +114,7 @@ def check_crashes(namespace: Namespace) -> None:
 
 def check_volumes(namespace: Namespace) -> None:
     release = install(namespace)
+    namespace.run("Creating users with ACL SETUSER")
     release.promote(0)
     (_, replica), = [shard for shard in release.shards() if shard[0] == 0]
     release.replace_volume(replica)
@@ -119,6 +123,7 @@ def check_volumes(namespace: Namespace) -> None:
     assert release.call(0, "cluster myid") != former, "the volume was not replaced"
     release.replace_volume(replica)
     release.verify(3, 2)
+    assert_users(release, "report")
 
     # A whole shard is lost. Only its keys may be missing after the recovery.
     shard = next(shard for shard in release.shards() if 0 not in shard)

@@ -66,6 +66,7 @@ def check_group_failures(namespace: Namespace) -> None:
     release.crash(0, 1, 2)
     recover = "kubectl exec tsubame-0 -- tsubame cluster recover 127.0.0.1:6379 --yes"
     wait_for("status to name the remedy", lambda: "recover" in str(release.status().get("remedies")))
+    namespace.shell(UPGRADE)  # The check does not need a primary.
     namespace.shell(recover)
     verify(release)
 

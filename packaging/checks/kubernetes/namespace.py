@@ -66,6 +66,8 @@ class Namespace(Guide):
         for process in self.processes:
             process.kill()
             process.wait()
+        # This skips the grace periods of the pods.
+        self.attempt("kubectl delete statefulsets,deployments,pods --all --now --wait=false")
         self.shell(f"kubectl delete namespace {self.name}")
 
     def create(self, kind: str, name: str, **fields) -> None:

@@ -44,7 +44,7 @@ spec:
             - --node={{ . }}
             {{- end }}
             # Reaches a ready node even while the DNS cache has the former addresses of the pods.
-            - --node={{ $name }}.{{ include "tsubame.domain" . }}:6379
+            - --node={{ $name }}{{ if .Values.group.enabled }}-sentinel{{ end }}.{{ include "tsubame.domain" . }}:6379
             {{- if .Values.tls.enabled }}{{ include "tsubame.tlsArgs" . | nindent 12 }}{{ end }}
             - --
             {{- include "tsubame.serverArgs" . | nindent 12 }}

@@ -44,6 +44,8 @@ spec:
   selector: {{- include "tsubame.nodeLabels" . | nindent 4 }}
   ports:
     - { name: sentinel, port: 26379 }
+    # For the Job that checks an upgrade. It must work while the proxies have no primary.
+    - { name: check, port: 6379 }
 {{- else if not .Values.standalone }}
 # The addresses of the ready pods, for `cluster-join`. With the name of all pods, two new pods could
 # meet only each other.
