@@ -3,6 +3,7 @@
 //! [`start`] loads the configuration, initializes logging, daemonizes if requested and adjusts the
 //! process limits.
 
+use std::error::Error;
 use std::fmt::Display;
 use std::io::{Read, Write};
 use std::os::unix::ffi::OsStringExt;
@@ -36,8 +37,23 @@ pub fn run_tool(program: &str, args: &[Vec<u8>]) -> Option<ExitCode> {
     let commands = ServerCommands {
         acl_catalog: commands::acl_catalog,
         writes_without_events: value_types::writes_without_events,
+        check_config,
+        usable_memory: process::limits::usable_memory,
     };
     tsubame_tools::run(program, args, commands)
+}
+
+fn check_config(config: &Config, args: &[Vec<u8>]) -> Result<(), Box<dyn Error>> {
+    let Invocation::Serve(mut source) = Invocation::parse(args) else {
+        return Err("expected a configuration file or options such as '--port 6380'".into());
+    };
+    if source.from_stdin {
+        std::io::stdin().lock().read_to_end(&mut source.stdin)?;
+    }
+    let declarations = config.load(&source, &commands::is_declared)?;
+    check_modules(&declarations.modules)?;
+    commands::install(&declarations.renames);
+    crate::app::check(config, &declarations.users)
 }
 
 /// Returns the arguments after the program name, in the form that the tools and [`start`] parse.
@@ -180,6 +196,11 @@ fn configure(
     if let Some(file) = &source.file {
         config.set_file(file.clone());
     }
+    // A convention of container images. An explicit `protected-mode` takes precedence.
+    if std::env::var_os("ALLOW_EMPTY_PASSWORD").is_some_and(|value| value == "yes") {
+        let set = config.set(&[(&b"protected-mode"[..], &b"no"[..])], Default::default());
+        set.expect("the value is valid");
+    }
     let declarations = config.load(&source, is_command).map_err(|error| match error {
         LoadError::Logged(text) => {
             tracing::warn!("{text}");
@@ -189,7 +210,10 @@ fn configure(
     })?;
     // The configuration may have changed the log level.
     tracing::callsite::rebuild_interest_cache();
-    check_modules(&declarations.modules)?;
+    check_modules(&declarations.modules).map_err(|error| {
+        tracing::warn!("{error}");
+        ExitCode::FAILURE
+    })?;
     if config.daemonize.get() && config.pidfile.is_empty() {
         config.pidfile.store(default_pid_file().as_bytes());
     }
@@ -220,19 +244,17 @@ fn default_pid_file() -> String {
 /// Accepts the `loadmodule` directives of modules whose types are built in. Any other module stops
 /// the startup, because its data could not be loaded. So do arguments, because they can change how
 /// long a module keeps data.
-fn check_modules(modules: &[ModuleDeclaration]) -> Result<(), ExitCode> {
+fn check_modules(modules: &[ModuleDeclaration]) -> Result<(), String> {
     for declared in modules {
         let path = declared.path.display();
         let Some(module) = value_types::module_for_library(&declared.path) else {
-            tracing::warn!("Can't load module from {path}: server aborting");
-            return Err(ExitCode::FAILURE);
+            return Err(format!("Can't load module from {path}: server aborting"));
         };
         let name = module.name;
         if declared.has_arguments {
-            tracing::warn!(
+            return Err(format!(
                 "Can't load module from {path}: {name} is built in and takes no arguments"
-            );
-            return Err(ExitCode::FAILURE);
+            ));
         }
         tracing::info!("Ignoring loadmodule {path}: {name} is built in");
     }

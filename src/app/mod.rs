@@ -2,8 +2,10 @@
 
 mod assemble;
 mod banner;
+mod check;
 mod hooks;
 mod log_sink;
 mod run;
 
+pub use check::check;
 pub use run::{RunError, run, run_with};

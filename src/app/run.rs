@@ -109,6 +109,7 @@ pub fn run_with(
         .map_err(RunError::OpenFiles)?;
     server.memory.accounting.share(0).publish();
     server.diagnostics.record_startup_memory(server.memory.accounting.used());
+    server.warn_if_protected();
     tracing::info!("Server initialized");
     let load_error = start_loading(&server, checkpoint)?;
     let starting = WaitGroup::new();
@@ -304,7 +305,7 @@ fn announce_ready(config: &Config) {
 }
 
 /// Loads the users from the configuration or from the ACL file.
-fn load_users(config: &Config, declared: &[UserDeclaration]) -> Result<Users, RunError> {
+pub(super) fn load_users(config: &Config, declared: &[UserDeclaration]) -> Result<Users, RunError> {
     let all_channels = config.acl_pubsub_default.get() == AclPubsubDefault::AllChannels;
     let context = RuleContext { catalog: commands::catalog(), all_channels };
     let file = &config.aclfile;

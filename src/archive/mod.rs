@@ -8,4 +8,4 @@ mod directory;
 mod reader;
 mod service;
 
-pub use service::{StartError, start};
+pub use service::{StartError, open_store, start};

@@ -10,6 +10,7 @@ use futures_util::future::join3;
 use tokio::time::{sleep, timeout};
 use tsubame_backup::{DELETIONS_MAX, Store, StoreError};
 use tsubame_base::sys::error_text;
+use tsubame_config::Config;
 use tsubame_storage::tier::Tier;
 
 use super::directory::{Directory, id_path, load_node_id};
@@ -43,6 +44,16 @@ pub enum StartError {
     Thread(#[from] io::Error),
 }
 
+/// Returns the store that `ts-archive-url` names, if any, without contacting it. Fails if the
+/// settings are invalid.
+pub fn open_store(config: &Config) -> Result<Option<Store>, StartError> {
+    match (config.ts_archive_url.is_empty(), config.tiered_storage_path.is_empty()) {
+        (true, _) => Ok(None),
+        (false, true) => Err(StartError::NoTier),
+        (false, false) => Ok(Some(Store::open(&config.ts_archive_url.string())?)),
+    }
+}
+
 /// Starts the thread if `ts-archive-url` is set. It runs until the process exits, because a save
 /// during shutdown reads the archive. The storage is not contacted here.
 pub fn start(server: &Arc<Server>, has_checkpoint: bool) -> Result<(), StartError> {
@@ -51,11 +62,8 @@ pub fn start(server: &Arc<Server>, has_checkpoint: bool) -> Result<(), StartErro
         // This is not an error, because `CONFIG REWRITE` may have written the setting.
         tracing::warn!("ts-tier-after has no effect without tiered-storage-path");
     }
-    if config.ts_archive_url.is_empty() {
-        return Ok(());
-    }
-    let tier = tier.ok_or(StartError::NoTier)?;
-    let (store, path) = (Store::open(&config.ts_archive_url.string())?, id_path(config));
+    let Some((store, tier)) = open_store(config)?.zip(tier) else { return Ok(()) };
+    let path = id_path(config);
     let node_id = load_node_id(&path).map_err(|error| StartError::IdFile {
         path: path.display().to_string(),
         cause: error_text(&error),

@@ -72,7 +72,7 @@ pub fn prepare(config: &Config) -> Result<Option<PreparedNode>, ClusterStartErro
     }
     let settings = Arc::new(settings(config));
     let (file, conf) = NodesFile::open(&path)?;
-    let port = settings.bus_listen_port().ok_or(ClusterStartError::PortTooHigh)?;
+    let port = bus_port(config)?;
     let (seed, now) = (rand::random(), monotonic_ms());
     let cluster = match &conf {
         Some(conf) => Cluster::load(conf, settings.clone(), seed, now),
@@ -88,14 +88,17 @@ pub fn prepare(config: &Config) -> Result<Option<PreparedNode>, ClusterStartErro
     handle.save(true).map_err(ClusterStartError::Save)?;
     apply_save_behavior(&handle, config);
     let addresses = config.bind.get();
-    if addresses.is_empty() {
-        return Err(ClusterStartError::NoAddress);
-    }
     let listeners = bus::bind(addresses.iter(), port).map_err(|error| {
         tracing::warn!("Could not create the cluster bus listening socket: {error}");
         ClusterStartError::Listen(port)
     })?;
     Ok(Some(PreparedNode { handle: Arc::new(handle), listeners }))
+}
+
+/// Returns the port on which the bus listens. Fails if the settings give it no port or no address.
+pub fn bus_port(config: &Config) -> Result<u16, ClusterStartError> {
+    let port = settings(config).bus_listen_port().ok_or(ClusterStartError::PortTooHigh)?;
+    if config.bind.get().is_empty() { Err(ClusterStartError::NoAddress) } else { Ok(port) }
 }
 
 fn apply_save_behavior(handle: &ClusterHandle, config: &Config) {

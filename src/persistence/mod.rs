@@ -14,6 +14,7 @@ pub mod aof;
 pub mod checkpoint;
 pub mod full_sync;
 pub mod load;
+mod load_memory;
 mod reconcile;
 pub mod save;
 pub mod snapshot;
@@ -32,8 +33,10 @@ use crate::server::RejectReason;
 use crate::server::Server;
 use aof::Aof;
 use load::LoadStatus;
+use load_memory::LoadMemory;
 use save::SaveTracker;
 
+pub use load_memory::sample_load_memory;
 pub use reconcile::{reconcile_slots, reconcile_slots_with_keys};
 pub use save::rdb_path;
 pub use spill::{snapshot_size_estimate, spill_area, sync_file_area};
@@ -59,6 +62,7 @@ pub struct Persistence {
     job_receiver: Mutex<Option<Receiver<Job>>>,
     pub saves: SaveTracker,
     pub loading: LoadStatus,
+    load_memory: LoadMemory,
     pub aof: Aof,
     /// The dump or the AOF base is a primary's snapshot that may not load with default settings,
     /// or the AOF lacks changes. The cron replaces it, and retries until that succeeds.
@@ -84,6 +88,7 @@ impl Default for Persistence {
             job_receiver: Mutex::new(Some(job_receiver)),
             saves: SaveTracker::default(),
             loading: LoadStatus::default(),
+            load_memory: LoadMemory::default(),
             aof: Aof::default(),
             needs_file_rewrite: AtomicBool::new(false),
             has_short_backlen: AtomicBool::new(false),

@@ -39,12 +39,18 @@ static ESSENTIAL_FDS: AtomicU64 = AtomicU64::new(FILE_FDS);
 /// The memory of the program, of training a dictionary and of a snapshot, whatever the amount of data.
 const FIXED_OVERHEAD_BYTES: u64 = 32 << 20;
 
-/// Returns the bytes that the data may take within the memory limit of the cgroup, if it has one. A
-/// quarter is left for buffers and fragmentation. Warns if `maxmemory` leaves far less.
+/// Returns the bytes that the data may take within a memory limit of `limit` bytes. A quarter is
+/// left for buffers and fragmentation.
+pub fn usable_memory(limit: u64) -> u64 {
+    (limit / 4 * 3).saturating_sub(FIXED_OVERHEAD_BYTES).max(limit / 4)
+}
+
+/// Returns the [`usable_memory`] of the cgroup, if it has a limit. Warns if `maxmemory` is far
+/// higher.
 pub fn check_cgroup_memory(config: &Config) -> Option<u64> {
     let (limit, maxmemory) =
         (tsubame_base::sys::os::cgroup_memory_limit()?, config.maxmemory.get());
-    let usable = (limit / 4 * 3).saturating_sub(FIXED_OVERHEAD_BYTES).max(limit / 4);
+    let usable = usable_memory(limit);
     if maxmemory > usable.max((limit / 10 * 9).min(limit.saturating_sub(FIXED_OVERHEAD_BYTES))) {
         tracing::warn!(
             "maxmemory ({} MB) does not fit in the memory limit of this cgroup ({} MB), so the \

@@ -91,6 +91,21 @@ pub fn bind_all(config: &Config) -> Result<Vec<Listener>, ListenError> {
     if is_reachable { Ok(listeners) } else { Err(ListenError::NoAddress) }
 }
 
+/// Fails if no client could connect, or if this host lacks a required address. Binds only ephemeral
+/// ports, and closes them at once.
+pub fn check_addresses(config: &Config) -> Result<(), String> {
+    if config.client_port() == 0 && config.unixsocket.is_empty() {
+        return Err(ListenError::NoAddress.to_string());
+    }
+    let (clients, admin) = (config.bind.get(), config.admin_bind.get());
+    let clients = clients.iter().filter(|_| config.client_port() != 0);
+    let hosts = clients.chain(admin.iter().filter(|_| config.admin_port.get() != 0));
+    for host in hosts.filter(|host| !host.starts_with('-')) {
+        bind_tcp(host, 0, 1).map_err(|error| format!("Cannot listen on {host}: {error}"))?;
+    }
+    Ok(())
+}
+
 /// Binds `port` and `tls-port` on each address in `bind`.
 fn bind_addresses(config: &Config) -> Result<Vec<Listener>, ListenError> {
     let (hosts, backlog) = (config.bind.get(), config.tcp_backlog.get());

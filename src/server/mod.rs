@@ -69,7 +69,7 @@ pub use describe_client::{
 pub use fieldsets::{Fieldset, Fieldsets};
 pub use held_messages::HeldMessages;
 pub use hot_keys::{HotKeyReport, HotKeyTracker, ResourceUsage};
-pub use listen::{ListenError, Listeners, bind_admin, bind_all};
+pub use listen::{ListenError, Listeners, bind_admin, bind_all, check_addresses};
 pub use pause::{PauseKind, PausePurpose, PauseState};
 pub use placement::{Affinity, ConnLoad, Placement};
 pub use services::{LogSink, Services};

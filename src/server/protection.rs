@@ -1,7 +1,7 @@
 //! The protections that the client port shares with the Sentinel port and the admin port.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use tsubame_acl::{DenialContext, DenialEvent, DenialKind};
 use tsubame_base::protocol::Args;
@@ -22,8 +22,28 @@ impl Server {
         &self,
         peer: impl FnOnce() -> Option<SocketAddr>,
     ) -> Option<&'static [u8]> {
-        let is_protected = self.config.protected_mode.get() && self.users.is_default_nopass();
-        (is_protected && !peer()?.ip().to_canonical().is_loopback()).then_some(PROTECTED_MODE_ERROR)
+        (self.is_protected() && !peer()?.ip().to_canonical().is_loopback())
+            .then_some(PROTECTED_MODE_ERROR)
+    }
+
+    /// Logs the remedy if the server listens for remote clients, but would reject all of them.
+    pub fn warn_if_protected(&self) {
+        let is_local = |host: &str| {
+            host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        };
+        let is_exposed = self.config.client_port() != 0
+            && !self.config.bind.get().iter().all(|host| is_local(host.trim_start_matches('-')));
+        if is_exposed && self.is_protected() {
+            tracing::warn!(
+                "No password is set, so protected mode refuses clients from other hosts and \
+                 containers. Set one with --requirepass. If only trusted clients can reach the \
+                 port, set the environment variable ALLOW_EMPTY_PASSWORD=yes or --protected-mode no"
+            );
+        }
+    }
+
+    fn is_protected(&self) -> bool {
+        self.config.protected_mode.get() && self.users.is_default_nopass()
     }
 
     /// Adds a failed login to `ACL LOG`. `client` has the format of `CLIENT LIST`.

@@ -9,5 +9,5 @@ mod open;
 mod writer;
 
 pub use load::LoadDemoter;
-pub use open::{OpenTierError, OpenedTier, open};
+pub use open::{OpenTierError, OpenedTier, is_configured, open};
 pub use writer::start;

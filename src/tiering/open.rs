@@ -43,12 +43,16 @@ pub struct OpenedTier {
 /// tiered storage is disabled.
 pub fn open(config: &Arc<Config>, log_state: &[u8]) -> Result<Option<OpenedTier>, OpenTierError> {
     let (path, size) = (&config.tiered_storage_path, config.tiered_storage_size.get());
-    match (path.is_empty(), size) {
-        (true, 0) => Ok(None),
+    let opened = is_configured(config)?.then(|| open_device(config, size, log_state));
+    opened.transpose().map_err(|error| OpenTierError::Device { path: path.string(), error })
+}
+
+/// Returns whether tiered storage is enabled. Fails if its settings are incomplete.
+pub fn is_configured(config: &Config) -> Result<bool, OpenTierError> {
+    match (config.tiered_storage_path.is_empty(), config.tiered_storage_size.get()) {
+        (true, 0) => Ok(false),
         (true, _) | (false, 0) => Err(OpenTierError::IncompleteSettings),
-        (false, _) => open_device(config, size, log_state)
-            .map(Some)
-            .map_err(|error| OpenTierError::Device { path: path.string(), error }),
+        (false, _) => Ok(true),
     }
 }
 

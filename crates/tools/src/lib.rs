@@ -6,6 +6,7 @@
 
 mod backup;
 mod check_aof;
+mod check_config;
 mod check_rdb;
 mod cluster;
 mod common;
@@ -15,6 +16,7 @@ mod manual;
 mod merge_acl;
 mod ping;
 
+use std::error::Error;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
@@ -23,14 +25,21 @@ use std::process::ExitCode;
 
 use clap::{Command, CommandFactory, Parser, Subcommand};
 use tsubame_acl::Catalog;
+use tsubame_config::Config;
 
-/// What the tools need from the command table of the server. They call these functions on demand.
+type CheckConfig = fn(&Config, &[Vec<u8>]) -> Result<(), Box<dyn Error>>;
+
+/// What the tools need from the server. They call these functions on demand.
 #[derive(Clone, Copy)]
 pub struct ServerCommands {
     /// Returns the commands and categories that ACL rules can name.
     pub acl_catalog: fn() -> &'static Catalog,
     /// Returns the lowercase names of the write commands of types that have no keyspace events.
     pub writes_without_events: fn() -> Vec<&'static str>,
+    /// Loads the server's arguments into a default configuration. Fails if a start would fail.
+    pub check_config: CheckConfig,
+    /// Returns the bytes that the data may take within a memory limit in bytes.
+    pub usable_memory: fn(u64) -> u64,
 }
 
 // The comment on a variant is its summary in the help, the man page and the completions.
@@ -50,6 +59,8 @@ enum Tool {
     Ping(ping::Args),
     /// Merges declared users into the ACL file of a stopped server.
     MergeAcl(merge_acl::Args),
+    /// Validates a configuration, and checks that running nodes can restart with it.
+    CheckConfig(check_config::Args),
     /// Validates an RDB file and summarizes its contents.
     CheckRdb(check_rdb::Args),
     /// Validates an append-only file, and can truncate it at an error or a timestamp.
@@ -103,6 +114,7 @@ pub fn run(program: &str, args: &[Vec<u8>], commands: ServerCommands) -> Option<
         Tool::Backup(args) => backup::run(args),
         Tool::Ping(args) => ping::run(&args),
         Tool::MergeAcl(args) => merge_acl::run(&args, (commands.acl_catalog)()),
+        Tool::CheckConfig(args) => check_config::run(&args, commands),
         Tool::CheckRdb(args) => return Some(check_rdb::run(&args)),
         Tool::CheckAof(args) => return Some(check_aof::run(&args)),
         Tool::Man => {

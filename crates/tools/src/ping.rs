@@ -1,4 +1,4 @@
-//! `tsubame ping`: a health check for container images, which have no `redis-cli`.
+//! `tsubame ping`: the health check of the container image.
 
 use std::io;
 use std::time::Duration;

@@ -10,6 +10,7 @@ use crate::dispatch::{Task, ticks_per_second};
 use crate::node::rebind::reload_tls_if_due;
 use crate::node::shutdown::check_shutdown;
 use crate::persistence::aof::rewrite::check_auto_rewrite;
+use crate::persistence::sample_load_memory;
 use crate::persistence::save::check_save_points;
 use crate::session::{ClientFlags, ClientInfo, Message};
 
@@ -58,6 +59,7 @@ impl EventLoop {
                 self.executor.server.correct_accounting();
             }
             self.executor.server.sample_rates();
+            sample_load_memory(&self.executor.server);
             self.executor.server.stop_hot_keys_if_expired();
             if is_new_second {
                 reload_tls_if_due(&self.executor.server);

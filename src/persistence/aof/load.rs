@@ -539,6 +539,7 @@ impl<'a> Replayer<'a> {
                     Persistence::of(self.server)
                         .loading
                         .add_loaded_bytes(block.end() - block.offset);
+                    crate::persistence::sample_load_memory(self.server);
                     if let Err(error) = self.add(Arc::new(block)) {
                         break Err(error);
                     }

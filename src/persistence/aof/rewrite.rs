@@ -222,7 +222,9 @@ fn run(server: &Arc<Server>) {
     let (is_required, is_on) =
         (&Persistence::of(server).needs_file_rewrite, &server.config.appendonly);
     let was_required = is_on.get() && is_required.swap(false, Ordering::Relaxed);
-    let result = rewrite(server, &handle, is_rdb);
+    let memory = &Persistence::of(server).load_memory;
+    memory.start_base();
+    let result = rewrite(server, &handle, is_rdb).inspect(|()| memory.finish_base());
     match &result {
         Ok(()) => tracing::info!("Background AOF rewrite finished successfully"),
         Err(_) if handle.is_cancelled() => {

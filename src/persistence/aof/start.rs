@@ -168,6 +168,8 @@ pub(in crate::persistence) fn start_with_base(
     tracing::info!("Using the primary's RDB as the AOF base file {}", base.name.display());
     fs::rename(snapshot, location.dir.join(&base.name))?;
     commit_base(server, location, manifest, base)?;
+    Persistence::of(server).load_memory.start_base();
+    Persistence::of(server).load_memory.finish_base();
     // A write error of the previous AOF no longer applies.
     server.status.set_aof_failure(None);
     Ok(())

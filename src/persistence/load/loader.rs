@@ -368,6 +368,7 @@ impl<'a> Loader<'a> {
     /// Returns the worker for the next batch, round-robin. Blocks while too many batches are in
     /// flight.
     fn choose_worker(&mut self) -> Result<usize, LoadError> {
+        crate::persistence::sample_load_memory(self.server);
         if self
             .context
             .options

@@ -25,7 +25,8 @@ fn run(line: &str) -> (Option<i32>, String, String) {
 fn every_tool_has_help_and_is_listed() {
     let (overview, script) = (run("--help").1, run("completions bash").1);
     for tool in
-        "local-cluster cluster import backup ping merge-acl check-rdb check-aof man completions"
+        "local-cluster cluster import backup ping merge-acl check-config check-rdb check-aof \
+         man completions"
             .split(' ')
     {
         let (code, help, _) = run(&format!("{tool} --help"));
@@ -207,4 +208,16 @@ fn cluster_tool_names_primaryauth_if_replicas_cannot_authenticate() {
         error.contains("to synchronize")
     });
     assert!(error.contains("primaryauth"), "{error}");
+}
+
+#[test]
+fn allow_empty_password_changes_the_default_of_protected_mode() {
+    let explicit = &["--protected-mode", "yes"][..];
+    for (value, options, mode) in
+        [("yes", &[][..], "no"), ("no", &[], "yes"), ("yes", explicit, "yes")]
+    {
+        let server = Server::start_with_env(options, &[("ALLOW_EMPTY_PASSWORD", value.to_owned())]);
+        let reply = call(&mut server.client(), "CONFIG GET protected-mode");
+        assert_eq!(reply, format!(r#"["protected-mode", "{mode}"]"#));
+    }
 }

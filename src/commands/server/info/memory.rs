@@ -11,6 +11,8 @@ use super::InfoWriter;
 use crate::server::{LogMemory, Server};
 
 static SYSTEM_MEMORY_BYTES: LazyLock<u64> = LazyLock::new(tsubame_base::sys::system_memory_bytes);
+static CGROUP_BYTES: LazyLock<Option<u64>> =
+    LazyLock::new(tsubame_base::sys::os::cgroup_memory_limit);
 
 pub(super) fn memory(out: &mut InfoWriter<'_>) {
     let server = out.server;
@@ -96,6 +98,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("hash_templates", hashes.templates);
     out.field("hash_template_keys", hashes.hashes);
     out.field("hash_template_saved_bytes", hashes.saved_bytes);
+    out.field("cgroup_memory_limit", CGROUP_BYTES.unwrap_or(0));
 }
 
 /// The memory of the operation log in bytes, attributed to its consumers.

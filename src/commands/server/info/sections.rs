@@ -202,6 +202,8 @@ pub(super) fn persistence(out: &mut InfoWriter<'_>) {
         out.field("aof_delayed_fsync", sizes.delayed_syncs);
         // Tsubame extension: the bytes of the current AOF file that would survive a power failure.
         out.field("aof_synced_size", sizes.synced);
+        // Tsubame extension: about the memory that replaying the AOF would need.
+        out.field("aof_memory_peak", crate::persistence::sample_load_memory(server));
     }
     if let Some(loading) = loading {
         let (bytes, total) = (loading.bytes, loading.bytes_total);
