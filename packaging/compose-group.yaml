@@ -5,7 +5,7 @@ x-member: &member
   environment:
     REDISCLI_AUTH: ${TSUBAME_PASSWORD:?set TSUBAME_PASSWORD to a long password}
   entrypoint:
-    - /usr/bin/tsubame
+    - tsubame
     - --group-name=mymaster
     - --group-members=member-1:6379,member-2:6379,member-3:6379
     - --cluster-bus-secret=${TSUBAME_BUS_SECRET:?set TSUBAME_BUS_SECRET to another long password}
@@ -14,6 +14,7 @@ x-member: &member
     # With these, the group also continues by itself after a power loss.
     - --appendonly=yes
     - --appendfsync=always
+  user: "999:999"
   read_only: true
   cap_drop: [ALL]
   restart: unless-stopped

@@ -14,6 +14,7 @@ services:
       - 127.0.0.1:6379:6379
     volumes:
       - data:/data
+    user: "999:999"
     read_only: true
     cap_drop: [ALL]
     restart: unless-stopped

@@ -1,6 +1,7 @@
 """The container image, and the commands of the Dockerfile and the Compose file.
 
 No container engine is used. The commands run in the image that `scripts/package oci` builds.
+test_docker.py tests the image with Docker.
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ def check_image(server: Path, work: Path) -> None:
     files = image(server, work)
     assert_notices((files / "usr/share/doc/tsubame/THIRD-PARTY-NOTICES").read_text())
     size = sum(path.stat().st_size for path in files.rglob("*") if path.name != "tsubame" and not path.is_symlink())
-    assert size < 8 << 20, f"{size} bytes in addition to the server"
+    # Most of this is redis-cli with its libraries.
+    assert size < 28 << 20, f"{size} bytes in addition to the server"
     if not IN_NAMESPACES:
         raise Skipped("the image was built but not run: namespaces are unavailable")
     assert run("chroot", files, "/usr/bin/tsubame", "--version").startswith("Tsubame ")
@@ -61,9 +63,10 @@ def container(files: Path, mounts: dict[str, Path], environment: dict[str, str])
         point.mkdir(parents=True, exist_ok=True) if source.is_dir() else point.touch()
         steps.append(f"mount --rbind {source} {point}")
     steps.append(f"mount -o remount,bind,ro {files}")
-    user = "--setuid 1000 --setgid 1000" if os.environ.get(AS_ROOT) else ""
+    # Without real root, only one user exists. It must not be root, or the entry point would switch.
+    user = "--setuid 1000 --setgid 1000" if os.environ.get(AS_ROOT) else "--map-user 1000 --map-group 1000"
     variables = shlex.join(f"{name}={value}" for name, value in environment.items())
-    steps.append(f'exec env -i PATH=/usr/bin {variables} "$(command -v unshare)" --root {files} --wd /data {user} "$@"')
+    steps.append(f'exec env -i PATH=/usr/local/bin:/usr/bin {variables} "$(command -v unshare)" --root {files} --wd /data {user} "$@"')
     return ["unshare", "--mount", "sh", "-ec", "\n".join(steps), "sh"]
 
 

@@ -21,7 +21,7 @@ def check_workflows(_: Path, __: Path) -> None:
     # actionlint checks the `run` steps only if it finds ShellCheck.
     require("actionlint", "shellcheck")
     run("actionlint", *(ROOT / ".github/workflows").glob("*.yml"), cwd=ROOT)
-    run("shellcheck", PACKAGE, RELEASE)
+    run("shellcheck", PACKAGE, RELEASE, *(HERE / "image").iterdir())
 
 
 def check_tag(_: Path, work: Path) -> None:
