@@ -5,3 +5,4 @@ pub(crate) mod cluster;
 mod command_line;
 pub(crate) mod import;
 mod local_cluster;
+mod zones;
