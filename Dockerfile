@@ -26,6 +26,6 @@ RUN sh /usr/share/tsubame/install.sh /
 WORKDIR /data
 VOLUME /data
 EXPOSE 6379
-HEALTHCHECK --interval=10s --timeout=5s --start-period=5m CMD ["tsubame", "ping"]
-# It starts as root to take over /data, and runs the server as user 999.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=5m CMD ["/usr/bin/tsubame", "ping"]
+# It starts as root to take over the data files, and runs the server as user 999.
 ENTRYPOINT ["docker-entrypoint.sh"]

@@ -128,6 +128,10 @@ def check_shell(image: str, work: Path) -> None:
     assert_serves(f"{image} sh -c 'cd /data; exec {SERVER}'")
     assert_serves(f"--volume {work}/password:/password {image} /bin/sh -ec '{script}'")
     assert_serves(f"--init --user 1234 {image} sh -c 'cd /data\n{SERVER}'", 1234)
+    (work / "start").write_text(f"{SERVER}\nsleep 1000\n")
+    assert_serves(f"--volume {work}/start:/start {image} sh /start")
+    assert_serves(f"{image} sh -e -c 'exec 2>&1; {SERVER} & sleep 1000'")
+    assert_serves(f"--cap-drop KILL {image} sh -ce 'while :; do {SERVER}; done | cat'")
     failure = ["docker", "run", "--rm", image, "sh", "-c", "redis-server --port x || exit 7"]
     assert subprocess.run(failure, capture_output=True).returncode == 7
 
@@ -142,6 +146,25 @@ def check_volumes(image: str, work: Path) -> None:
         with container(arguments):
             client = login(address())
             assert client.call("SELECT", 5) == "OK" and int(client.call("INCR", "counter")) > 10
+
+
+def check_owners(image: str, work: Path) -> None:
+    """Only the working directory and the server's files may change their owner."""
+    (work / "project").mkdir()
+    for name in ("old.rdb", "ping", "notes", "project/dump.rdb"):
+        (work / name).touch()
+    (work / "appendonlydir").symlink_to("project")
+    (work / "soft.rdb").symlink_to("ping")
+    os.link(work / "notes", work / "hard.rdb")
+    assert_serves(f"--workdir /x --volume {work}:/x {image} {SERVER}")
+    with container(f"--volume {work}:/data {image}"):
+        (work / "late.rdb").touch()
+        if health := inspect()["Config"].get("Healthcheck"):
+            subprocess.run(["docker", "exec", NAME, *health["Test"][1:]], timeout=60, check=True)
+    changed = {str(it.relative_to(work)) for it in work.rglob("*") if it.lstat().st_uid}
+    assert changed == {"old.rdb", "dump.rdb"}, changed
+    with container(f"--workdir / {image} --dir /data"):
+        assert docker(f"exec {NAME} find / -maxdepth 0 -user 0") == "/"
 
 
 def check_users(image: str, _: Path) -> None:
@@ -169,7 +192,7 @@ def check_limits(image: str, work: Path) -> None:
 
     def is_accepted(limit: str) -> bool:
         check = f"docker exec {NAME} tsubame check-config --node 127.0.0.1:6379"
-        check += f" --memory-limit {limit} -- --requirepass {PASSWORD}"
+        check += f" --memory-limit {limit} -- --requirepass {PASSWORD} --appendonly yes"
         return subprocess.run(check.split(), capture_output=True).returncode == 0
 
     with container(f"--cpus 1 --memory 280m {server}"):
