@@ -38,6 +38,8 @@ pub(super) struct Setup {
 pub(super) enum Fault {
     Kill,
     PowerLoss,
+    /// A slow shutdown has started. `Shutdown` completes it, and healing cancels it.
+    Stopping,
     Shutdown,
     /// Like `Kill`, and the disk is replaced.
     Wipe,
@@ -138,9 +140,12 @@ impl Deployment {
         self.trace(format_args!("node {node}: {fault:?}"));
         env::world(|it| it.current = node);
         if let Some(process) = self.process(node).filter(|_| fault == Fault::Shutdown)
-            && self.nodes[node].faults.is_empty()
+            && self.nodes[node].faults.iter().all(|it| *it == Fault::Stopping)
         {
             process.call(|_| process.server.shut_down());
+        }
+        if let Some(process) = self.process(node).filter(|_| fault == Fault::Stopping) {
+            process.server.set_stopping(true);
         }
         if matches!(fault, Fault::Kill | Fault::PowerLoss | Fault::Shutdown | Fault::Wipe) {
             self.nodes[node].process = None;
@@ -162,7 +167,9 @@ impl Deployment {
         env::disk(|disk| disk.state = DiskState::Healthy);
         let Node { address, process, faults, .. } = &mut self.nodes[node];
         faults.clear();
-        if process.is_none() {
+        if let Some(process) = process {
+            process.server.set_stopping(false);
+        } else {
             env::world(|it| it.machines[node].skew_ms = below(2) * below(60_000));
             *process = Process::start(self.setup, address.clone());
         }
@@ -225,7 +232,8 @@ impl Deployment {
     /// `cluster-copies-min` members are healthy and connected.
     fn can_serve(&self, shard: usize) -> bool {
         let metadata = self.metadata.as_ref().unwrap();
-        let is_harmless = |fault: &Fault| matches!(fault, Fault::Disk(DiskState::Slow(_)));
+        let is_harmless =
+            |fault: &Fault| matches!(fault, Fault::Stopping | Fault::Disk(DiskState::Slow(_)));
         let healthy = self.nodes.iter().filter(|it| it.faults.iter().all(is_harmless));
         let (healthy, changes): (Vec<Status>, Vec<bool>) =
             healthy.filter_map(|it| Some(it.process.as_ref()?.call(|it| it.inspect()))).unzip();

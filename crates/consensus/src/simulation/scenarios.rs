@@ -115,6 +115,11 @@ fn run_random_faults() -> bool {
         it.run(round.min(1) * below(choose(&[200, TIMEOUT_MS, 2 * TIMEOUT_MS])));
         faulty.extract_if(.., |_| below(2) == 0).for_each(|node| it.heal(node));
         let node = choose(&[it.primary(), any_node()]);
+        if below(4) == 0 {
+            it.inject(node, Fault::Stopping);
+            faulty.push(node);
+            it.run(below(TIMEOUT_MS / 2));
+        }
         let fault = match below(16) {
             0..5 => choose(&SICKNESSES),
             5..8 => choose(&[Fault::Kill, Fault::PowerLoss, Fault::Shutdown]),
@@ -383,5 +388,41 @@ fn only_a_complete_shard_without_persistence_resumes_empty() {
             let serving = (0..5).filter(|node| it.state(*node) == ShardState::Serving).count();
             assert_eq!(serving, if persistence == Persistence::None { complete_shards } else { 0 });
         }
+    });
+}
+
+/// Returns a deployment with `everysec` in which all nodes have just started a slow shutdown.
+fn form_stopping() -> Deployment {
+    let mut it = form(Setup { persistence: Persistence::EverySec, ..choose(&[GROUP, CLUSTER]) });
+    (0..it.setup.nodes).for_each(|node| it.inject(node, Fault::Stopping));
+    it
+}
+
+#[test]
+fn service_resumes_after_all_nodes_are_killed_during_a_slow_shutdown() {
+    for_seeds(8, |_| {
+        let mut it = form_stopping();
+        it.run(TIMEOUT_MS / 2);
+        for node in 0..it.setup.nodes {
+            it.inject(node, choose(&[Fault::Kill, Fault::PowerLoss, Fault::Shutdown]));
+        }
+        it.heal_all();
+        it.await_all_in_sync();
+    });
+}
+
+#[test]
+fn power_loss_around_the_start_or_cancellation_of_a_shutdown_loses_no_write() {
+    for_seeds(16, |seed| {
+        let mut it = form_stopping();
+        if seed % 2 == 0 {
+            it.run(below(TIMEOUT_MS / 2));
+            it.heal_all();
+        }
+        it.write_to_all_shards();
+        it.run(below(choose(&[200, TIMEOUT_MS])));
+        (0..it.setup.nodes).for_each(|node| it.inject(node, Fault::PowerLoss));
+        it.heal_all();
+        it.check_progress();
     });
 }

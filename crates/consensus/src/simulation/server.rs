@@ -67,6 +67,7 @@ pub(super) struct Data {
     /// Since when a write of the append-only file has been hanging.
     hung_ms: Option<u64>,
     has_aof_error: bool,
+    is_stopping: bool,
 }
 
 impl Data {
@@ -98,6 +99,14 @@ impl Server {
         drop(data);
         let is_from_aof = self.setup.persistence != Persistence::None;
         consensus.data_loaded(&LoadedData { position: self.position(), is_from_aof, origin });
+    }
+
+    /// Starts or cancels a slow shutdown, during which the append-only file is synced promptly.
+    /// Writes continue, so that safety does not depend on their pause.
+    pub(super) fn set_stopping(&self, is_stopping: bool) {
+        let mut data = self.data.lock();
+        data.is_stopping = is_stopping;
+        data.fsync.take_if(|_| is_stopping);
     }
 
     pub(super) fn shut_down(&self) {
@@ -184,7 +193,8 @@ impl Server {
                     (data.hung_ms, data.has_aof_error) = (None, false);
                     disk.aof.extend(&data.log[disk.aof.len()..]);
                     disk.aof_id.clone_from(&data.id);
-                    let end_ms = now_ms + if is_always { disk.latency_ms() } else { 1000 };
+                    let is_prompt = is_always || data.is_stopping;
+                    let end_ms = now_ms + if is_prompt { disk.latency_ms() } else { 1000 };
                     data.fsync.get_or_insert((end_ms, disk.aof.len()));
                     return data.fsync.take_if(|it| it.0 <= now_ms);
                 }
@@ -328,8 +338,9 @@ impl Host for Server {
 
     fn fsync(&self) -> Fsync {
         match self.setup.persistence {
-            Persistence::Always => Fsync::UpTo(env::disk(|it| it.aof_synced as u64)),
-            _ => Fsync::Off,
+            Persistence::None => Fsync::Off,
+            Persistence::EverySec if !self.data.lock().is_stopping => Fsync::Off,
+            _ => Fsync::UpTo(env::disk(|it| it.aof_synced as u64)),
         }
     }
 
