@@ -9,6 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use super::Persistence;
 use crate::server::Server;
 
+/// The interval at which the memory accounting is corrected during the load at startup.
+const CORRECTION_MS: u64 = 5;
+
 #[derive(Debug, Default)]
 pub(super) struct LoadMemory {
     /// The highest sample in bytes between the start of the present base and that of the last
@@ -36,6 +39,10 @@ impl LoadMemory {
 /// once if the data that is being loaded at startup is about to outgrow the cgroup.
 pub fn sample_load_memory(server: &Server) -> u64 {
     let state = &Persistence::of(server).load_memory;
+    if server.status.is_starting() {
+        // Workers free the buffers of the loading thread, which hides the growth of the data.
+        server.memory.accounting.correct_if_older(CORRECTION_MS);
+    }
     let used = server.memory.accounting.counted();
     let used = used.saturating_sub(server.log_memory().beyond_backlog);
     let usable = server.engine.store.compaction.cgroup_bytes.load(Relaxed);

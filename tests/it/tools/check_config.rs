@@ -62,6 +62,9 @@ fn check_creates_no_files_and_needs_no_free_port() {
 fn node_that_is_down_does_not_block_its_repair() {
     let line = format!("--node=127.0.0.1:{} -- --requirepass new", free_port());
     check(&line, 0, "cannot be checked");
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port should be free");
+    let address = silent.local_addr().expect("the socket is bound");
+    check(&format!("--node={address} -- --requirepass new"), 0, "cannot be checked: timeout");
 }
 
 #[test]
@@ -74,8 +77,15 @@ fn lower_limit_needs_eviction_and_then_a_rewrite() {
     for key in 0..500 {
         client.call(&["SET", &key.to_string(), &"x".repeat(100_000)]);
     }
-    let line = format!("{} --memory-limit=80mb -- --maxmemory 20mb", node(&server));
+    let line =
+        format!("{} --memory-limit=80mb -- --appendonly yes --maxmemory 20mb", node(&server));
     check(&line, 1, "would refuse writes");
+    let volatile = format!("{line} --maxmemory-policy volatile-lru");
+    check(&volatile, 1, "would refuse writes");
+    for (keys, is_refused) in [(0..1, true), (1..500, false)] {
+        keys.for_each(|key| _ = call(&mut client, &format!("EXPIRE {key} 10000")));
+        assert_eq!(check(&volatile, 1, "").contains("would refuse writes"), is_refused);
+    }
     let line = format!("{line} --maxmemory-policy allkeys-lru");
     check(&line, 1, "First run `CONFIG SET maxmemory 20mb`");
     assert_eq!(call(&mut client, "CONFIG SET maxmemory 20mb"), "+OK");
@@ -139,4 +149,66 @@ fn shared_values_of_a_group_must_be_changed_first() {
         assert_eq!(call(&mut client, &remedy.replace("NEW", "new")), "+OK");
     }
     accepts(&line);
+}
+
+#[test]
+fn running_node_that_cannot_be_asked_is_not_skipped() {
+    let server = Server::start(&["--requirepass", "other"]);
+    let (mut client, line) = (server.client(), format!("{} -- --requirepass new", node(&server)));
+    check(&line, 1, "ACL SETUSER default >NEW");
+    assert_replies(&mut client, &[("AUTH other", "+OK"), ("ACL SETUSER default >new", "+OK")]);
+    accepts(&line);
+    check(&format!("--tls {line}"), 1, "Use the TLS options");
+    for command in ["config", "info"] {
+        assert_eq!(call(&mut client, &format!("ACL SETUSER default -{command}")), "+OK");
+        check(&line, 1, "Select a --user");
+    }
+    assert_eq!(call(&mut client, "ACL SETUSER checker on >old +info +config|get"), "+OK");
+    accepts(&format!("--user checker {line}"));
+}
+
+#[test]
+fn node_must_already_write_the_files_that_it_will_load() {
+    let server = Server::start(&[]);
+    for value in ["yes", "no"] {
+        let line = format!("{} -- --appendonly {value}", node(&server));
+        let remedy = format!("CONFIG SET appendonly {value}");
+        check(&line, 1, &remedy);
+        assert_eq!(call(&mut server.client(), &remedy), "+OK");
+        accepts(&line);
+    }
+    for name in ["dbfilename", "appenddirname", "appendfilename"] {
+        check(&format!("{} -- --{name} other", node(&server)), 1, &format!("Keep `{name} "));
+    }
+}
+
+#[test]
+fn bus_secret_is_added_and_removed_while_it_is_optional() {
+    let server = Server::start(&["--cluster-enabled", "yes"]);
+    let without = format!("{} -- --cluster-enabled yes", node(&server));
+    let with = format!("{without} --cluster-bus-secret NEW");
+    accepts(&format!("{with} --cluster-bus-auth-required no"));
+    for (line, secret) in [(with, " cluster-bus-secret NEW"), (without, "")] {
+        let remedy = format!("CONFIG SET cluster-bus-auth-required no{secret}");
+        check(&line, 1, &remedy);
+        assert_eq!(call(&mut server.client(), &remedy), "+OK");
+        accepts(&line);
+        assert_eq!(call(&mut server.client(), "CONFIG SET cluster-bus-auth-required yes"), "+OK");
+    }
+}
+
+#[test]
+fn cold_values_must_fit_without_tiered_storage() {
+    let options = "--maxmemory 20mb --tiered-storage-path tier --tiered-storage-size 128mb \
+                   --string-compression no --threads 1";
+    let server = Server::start(&Vec::from_iter(options.split(' ')));
+    let mut client = server.client();
+    for key in 0..1000 {
+        client.call(&["SET", &key.to_string(), &"x".repeat(50_000)]);
+    }
+    let node = node(&server);
+    accepts(&format!("{node} -- {options}"));
+    check(&format!("{node} -- --maxmemory 40mb"), 1, "Keep tiered-storage-path");
+    check(&format!("{node} --memory-limit=48mb -- --maxmemory 0"), 1, "Keep tiered-storage-path");
+    accepts(&format!("{node} -- --maxmemory 200mb"));
 }
