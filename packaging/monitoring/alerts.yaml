@@ -20,7 +20,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: The loss of one zone would stop {{ $labels.job }}. See tsubame cluster status.
+          summary: The loss of one zone would stop {{ $labels.job }}. Run tsubame cluster rebalance --by zone, or for voters see tsubame cluster status.
       - alert: TsubameReplicationDown
         expr: redis_master_link_up{job=~"tsubame.*"} == 0
         for: 5m

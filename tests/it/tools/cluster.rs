@@ -597,6 +597,10 @@ fn rebalance_by_memory_finds_large_keys_and_reports_a_slot_that_is_too_large() {
         ok(&nodes[1], &format!("DEBUG POPULATE 12 {tag} 100000"));
     }
     let line = format!("rebalance {} --by memory", address(&nodes[0]));
+    // The first node shrinks in the end, but may receive a slot before it has given one away.
+    ok(&nodes[0], "CONFIG SET maxmemory 4mb");
+    fail(&format!("{line} --dry-run"), "would need about");
+    ok(&nodes[0], "CONFIG SET maxmemory 0");
     assert_eq!(succeed(&line)["warnings"].to_string(), "[]");
     assert_eq!(clients.each_mut().map(|client| run(client, "DBSIZE")), [":1"; 2]);
     assert!(actions(&succeed(&line)).is_empty());

@@ -86,3 +86,20 @@ fn only_the_zones_of_the_voters_matter_with_strong_consistency() {
     await_report(&nodes[0], None);
     assert!(actions(&succeed(&format!("rebalance {a}"))).is_empty());
 }
+
+#[test]
+fn rebalance_by_zone_moves_no_slots() {
+    let (nodes, names) = create();
+    for tag in ["{b}", "{f}"] {
+        call_node(&nodes[0].server, &format!("SETRANGE {tag} 100000 x"));
+    }
+    let rebalance = format!("rebalance {}", names[0]);
+    succeed(&format!("{rebalance} --by memory"));
+    set_zones(&nodes, "aabbac");
+    await_report(&nodes[0], Some("the zone a has 2 of the 3 primaries"));
+    let status = finish(spawn(&format!("status {}", names[0])));
+    assert!(status["remedies"].to_string().contains("--by zone"), "{status}");
+    assert_eq!(actions(&succeed(&format!("{rebalance} --by zone"))), ["promote"; 2]);
+    await_report(&nodes[0], None);
+    assert!(!actions(&succeed(&format!("{rebalance} --dry-run"))).is_empty());
+}

@@ -140,7 +140,8 @@ async fn needed_bytes(
     Ok(sizes)
 }
 
-/// Estimates the final size of each target. A plan that fails halfway would leave it nearly full.
+/// Estimates the peak size of each target. A plan that fails halfway would leave it nearly full.
+/// Moves run in parallel, so the slots that a target gives away make no room.
 async fn check_estimate(members: &[Member], plan: &Plan, timeout: Duration) -> Result<()> {
     if plan.moves.iter().all(|it| data_limit(&members[it.target]).is_none()) {
         return Ok(());
@@ -157,7 +158,6 @@ async fn check_estimate(members: &[Member], plan: &Plan, timeout: Duration) -> R
         };
         let bytes: f64 = slots.iter().filter_map(|slot| sizes.get(&slot)).sum();
         growth[*target] += bytes;
-        growth[*source] -= bytes;
     }
     for (at, member) in members.iter().enumerate().filter(|(at, _)| growth[*at] > 0.0) {
         let Some(limit) = data_limit(member) else { continue };

@@ -387,7 +387,8 @@ impl Diagnosis<'_> {
                 format!("Choose voters in three zones with {}", self.command("voters", "NODE..."))
             }
             None => {
-                format!("Promote replicas in other zones with {}", self.command("rebalance", ""))
+                let command = self.command("rebalance", "--by zone");
+                format!("Promote replicas in other zones with {command}")
             }
         };
         self.add(majority.cause, remedy);

@@ -30,6 +30,10 @@ pub(crate) struct Args {
 pub(super) async fn run(session: &Session, args: &Args) -> Result<()> {
     let report = &session.report;
     let mut cluster = migrate::load_stable(session, &args.cluster).await?;
+    if args.by == Metric::Zone {
+        let repair = zones::plan_repair(report, &mut cluster, args.allow_eviction).await?;
+        return execute(session, &cluster, &repair).await;
+    }
     topology::check_can_migrate(&cluster.members)?;
     let sample = Duration::from_secs(args.sample.into());
     let weights = weights::measure(&cluster, args.by, sample, session.timeout).await?;

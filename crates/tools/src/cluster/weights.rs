@@ -24,6 +24,8 @@ pub(super) enum Metric {
     Memory,
     /// The CPU time of commands. Needs cluster-slot-stats-enabled.
     Load,
+    /// The primaries in each zone. Only performs failovers, and moves no slots.
+    Zone,
 }
 
 /// Returns a positive weight for every slot. The load is measured for `duration`. `timeout`
@@ -36,7 +38,7 @@ pub(super) async fn measure(
 ) -> Result<Vec<f64>> {
     let owners = cluster.members.iter().filter(|member| !member.slots.is_empty());
     let measure_owner = async |owner: &Member| match metric {
-        Metric::Slots => Ok(HashMap::new()),
+        Metric::Slots | Metric::Zone => Ok(HashMap::new()),
         Metric::Memory => slot_sizes(owner, &[], timeout).await,
         Metric::Load => slot_loads(owner.node()?, duration).await,
     };

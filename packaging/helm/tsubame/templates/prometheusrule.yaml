@@ -32,7 +32,7 @@ spec:
           for: 10m
           labels: { severity: warning }
           annotations:
-            summary: The loss of one zone would stop {{ $name }}. See tsubame cluster status.
+            summary: The loss of one zone would stop {{ $name }}. Run tsubame cluster rebalance --by zone, or for voters see tsubame cluster status.
         {{- if include "tsubame.replicas" . | int }}
         - alert: TsubameReplicationDown
           expr: redis_master_link_up{{ $nodes }} == 0
