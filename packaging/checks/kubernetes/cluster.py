@@ -155,7 +155,11 @@ def check_zones(namespace: Namespace) -> None:
     assert all(min(shard) < 3 <= max(shard) for shard in release.shards())
     before = release.processes()
     namespace.shell(f"{UPGRADE} --set config.hz=11")  # Without --wait.
-    assert not before.items() & release.processes().items(), "the Job ran before the rollout ended"
+    assert not before.items() & release.processes().items(), "a pod was not replaced"
+    replaced = max(pod["metadata"]["creationTimestamp"] for pod in release.pods().values())
+    attempts = namespace.get("pods", "--selector=job-name=tsubame-resize")["items"]
+    started = min(pod["status"]["startTime"] for pod in attempts)
+    assert started >= replaced, "the Job started before the last pod was replaced"
     release.verify(3, 2)
     assert sum(shard[0] >= 3 for shard in release.shards()) <= 1, release.status()
     # Only the API server validates the spreading.
