@@ -9,9 +9,11 @@ use tsubame_config::Config;
 use tsubame_transport::tls::Tls;
 
 use super::run::{RunError, load_users};
+use crate::archive;
 use crate::node::{cluster, group};
+use crate::sentinel;
 use crate::server::check_addresses;
-use crate::{archive, sentinel, tiering};
+use crate::tiering;
 
 /// Fails if a server could not start with `config`. Opens no data file and no configured port, so
 /// another server can be using them. The command table must be installed.
