@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::{self, AbortHandle};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 use tsubame_base::sys::monotonic_ms;
 use tsubame_config::ClientClass;
+use tsubame_transport::ticker::Ticker;
 
 use super::failover::FailoverDecision;
 use super::snapshots::SnapshotScheduler;
@@ -117,12 +118,11 @@ async fn wait_for_replicas(
 
 impl ReplicationService {
     async fn run(mut self, mut requests: UnboundedReceiver<ServiceRequest>) {
-        let mut ticks = interval(CRON_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = Ticker::new(CRON_INTERVAL);
         self.restart_primary_link();
         loop {
             tokio::select! {
-                _ = ticks.tick() => self.cron().await,
+                () = ticks.tick() => self.cron().await,
                 request = requests.recv() => match request {
                     Some(ServiceRequest::AddReplica(new)) => {
                         let (replica, task) = feed::spawn(&self.server, &self.snapshots, *new);

@@ -164,6 +164,12 @@ impl Node {
     pub fn is_voting(&self) -> bool {
         self.is_primary() && !self.slots.is_empty()
     }
+
+    /// Returns the last time at which this or another node has heard from the node. A ping counts like
+    /// a pong, so one exchange serves both ends.
+    pub(crate) fn last_seen(&self) -> Millis {
+        self.pong_received.max(self.data_received)
+    }
 }
 
 /// Formats the node for the log: its ID, then its human-readable name or its address.

@@ -6,6 +6,7 @@
 pub mod peer;
 pub mod socket;
 pub mod stream;
+pub mod ticker;
 pub mod tls;
 
 use std::fmt::Display;

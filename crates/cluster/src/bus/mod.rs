@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 
 pub use auth::AuthPolicy;
 pub use channel::PolicyWatch;
@@ -39,6 +39,7 @@ use super::node::LinkId;
 use super::settings::{ClusterSettings, Millis};
 use super::state::{Output, ReplState, TICK};
 use tsubame_transport::stream::Stream;
+use tsubame_transport::ticker::Ticker;
 use tsubame_transport::tls::TlsContext;
 
 /// Capacity of the event queue. Connection tasks wait when it is full.
@@ -166,14 +167,13 @@ impl Bus {
         for listener in listeners {
             tokio::spawn(accept(listener, self.host.clone(), self.event_tx.clone()));
         }
-        let mut ticks = interval(Duration::from_millis(TICK));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = Ticker::new(Duration::from_millis(TICK));
         let handle = self.handle.clone();
         while !handle.is_stopping() {
             let mut events = Vec::new();
             let mut ticked = false;
             tokio::select! {
-                _ = ticks.tick() => {
+                () = ticks.tick() => {
                     self.wait_while_stalled().await;
                     ticked = true;
                 }

@@ -150,7 +150,7 @@ impl Cluster {
         Gossip {
             node: node.id,
             ping_sent: (self.to_wall_time(node.ping_sent) / 1000) as u32,
-            pong_received: (self.to_wall_time(node.pong_received) / 1000) as u32,
+            pong_received: (self.to_wall_time(node.last_seen()) / 1000) as u32,
             ip: node.address.ip.clone(),
             ports: node.address.ports(self.settings.tls_cluster),
             flags: node.flags,

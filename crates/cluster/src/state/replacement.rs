@@ -152,9 +152,8 @@ impl Cluster {
     /// same time, because such a name, that of a load balancer for example, identifies no node.
     fn lost_namesakes(&self, node: &Node) -> Vec<NodeKey> {
         let namesakes = || self.nodes().filter(|(_, it)| it.id != node.id && had_name_of(it, node));
-        let is_shared = namesakes().any(|(key, it)| {
-            self.is_myself(key) || it.data_received.max(it.pong_received) > node.created
-        });
+        let is_shared =
+            namesakes().any(|(key, it)| self.is_myself(key) || it.last_seen() > node.created);
         namesakes().filter(|_| !is_shared).map(|(key, _)| key).collect()
     }
 }

@@ -4,7 +4,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -203,4 +203,8 @@ pub fn overwrite_arguments(_bytes: &[u8]) -> io::Result<()> {
 
 fn unsupported() -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, "not supported on this operating system")
+}
+
+pub fn periodic_timer(_period: Duration) -> io::Result<OwnedFd> {
+    Err(io::ErrorKind::Unsupported.into())
 }

@@ -5,9 +5,11 @@ mod memory;
 mod net;
 mod process;
 mod threads;
+mod timer;
 
 pub use cgroup::*;
 pub use memory::*;
 pub use net::*;
 pub use process::*;
 pub use threads::*;
+pub use timer::*;
