@@ -103,12 +103,13 @@ impl Detector {
         };
         match error.code() {
             "NOPERM" | "ERR" if slot.is_some() => self.judge(node, slot, rest),
-            "MOVED" => false,
             // A cluster that is down as a whole still delivers messages.
             "CLUSTERDOWN" => {
                 let primaries = self.core.view.load().fan_out_nodes(false);
                 !error.is_slot_not_served() && primaries.iter().all(|it| it.is_suspect())
             }
+            // That includes `MOVED`: a member has given away one slot. A removed node either reports
+            // that the slot is not served, or redirects the messages too.
             _ => true,
         }
     }

@@ -121,6 +121,9 @@ async fn execute(
         let mut round = Round { is_standalone, ..Round::default() };
         for (Group { endpoint, indexes, .. }, (outcome, submitted)) in groups.iter().zip(outcomes) {
             let ((values, failure), wait_outcome) = split_outcome(outcome, indexes.len());
+            let is_lost_write = |index: &usize| requests[*index].may_write();
+            let has_lost_write = failure.as_ref().is_some_and(|it| it.sent)
+                && indexes.iter().take(submitted).skip(values.len()).any(is_lost_write);
             let mut values = values.into_iter();
             for (position, index) in indexes.iter().enumerate() {
                 let request = &requests[*index];
@@ -135,7 +138,15 @@ async fn execute(
                         RequestFailure { sent: failure.sent && position < submitted, ..failure }
                     }),
                 };
-                let action = classify(core, request, &endpoint.node, outcome);
+                let action = match classify(core, request, &endpoint.node, outcome) {
+                    // A later piece must not run without that write, or before it.
+                    Action::Retry { error, .. } | Action::Backoff(error)
+                        if has_lost_write && position >= submitted =>
+                    {
+                        Action::Done(Err(error))
+                    }
+                    action => action,
+                };
                 results[*index] = round.record(*index, request, endpoint, action);
             }
             let has_written = |at: &usize| results[*at].is_some() && requests[*at].may_write();

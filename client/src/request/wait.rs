@@ -281,8 +281,10 @@ fn proves_change(write: &Request, reply: &Value) -> bool {
         !write.body.args().any(is_option)
     };
     match write.info.map_or("", |info| info.name) {
-        "DECR" | "DECRBY" | "HINCRBY" | "HSET" | "INCR" | "INCRBY" | "LPUSH" | "MSET"
-        | "PSETEX" | "RPUSH" | "SETEX" => true,
+        "DECR" | "DECRBY" | "GETSET" | "HINCRBY" | "HINCRBYFLOAT" | "HMSET" | "HSET" | "INCR"
+        | "INCRBY" | "INCRBYFLOAT" | "LPUSH" | "LSET" | "MSET" | "PSETEX" | "RPUSH" | "SETEX" => {
+            true
+        }
         "DEL" | "EXPIRE" | "HDEL" | "HSETNX" | "LREM" | "PEXPIRE" | "SADD" | "SETNX" | "SREM"
         | "UNLINK" | "XACK" | "ZADD" | "ZREM" => matches!(reply, Value::Int(1..)),
         "GETDEL" | "LMOVE" | "LPOP" | "RPOP" => matches!(reply, Value::Bulk(_)),

@@ -363,3 +363,18 @@ async fn unsent_pieces_of_a_batch_are_reported_as_unsent() {
         assert!(matches!(result, Err(Error::Timeout { sent }) if sent == (at < 2)), "{result:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn batch_ends_with_the_piece_whose_writes_may_be_lost() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.builder().requests_per_connection_max(4).connect().await.unwrap();
+    let mut fault = Some(Action::ExecuteAndHangUp);
+    cluster.script(move |call| fault.take_if(|_| call.name == "INCR"));
+    let mut batch = client.batch();
+    for _ in 0..5 {
+        batch.push(commands::incr("n"));
+    }
+    let results = batch.run().await.into_results();
+    assert!(results.iter().all(Result::is_err), "{results:?}");
+    assert_eq!(cluster.calls("INCR"), 1);
+}

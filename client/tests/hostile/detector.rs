@@ -204,6 +204,20 @@ async fn publisher_avoids_a_removed_node() {
     }
 }
 
+/// Messages that take different nodes can overtake each other.
+#[tokio::test(start_paused = true)]
+async fn publisher_keeps_its_node_if_the_slot_of_the_heartbeat_has_moved() {
+    let cluster = MockCluster::start(2).await;
+    let client = cluster.client().await;
+    let moved = format!("-MOVED 0 127.0.0.1:{}", cluster.state().ports[1]);
+    cluster.script(move |call| match (call.node, &*call.name) {
+        (0, "MEMORY USAGE") => reply(&moved),
+        (node, "PUBLISH") => reply(&format!(":{node}")),
+        _ => None,
+    });
+    assert_eq!(client.publish(KEY, 1).await.unwrap(), 0);
+}
+
 #[tokio::test(start_paused = true)]
 async fn subscriber_follows_the_redirection_of_a_removed_node() {
     let cluster = MockCluster::start(2).await;

@@ -72,6 +72,7 @@ async fn wait_covers_writes_that_change_nothing(binary: &Path) {
     replica.freeze();
     let lines = "SADD s a,SREM s a,SET k 1 NX,SET k 1,SET k 1 NX GET,SET gone 1 PXAT 1,MSET k 1,\
         INCRBY k 0,DECRBY k 0,SETEX k 99 1,EXPIRE k 99,DEL k,HSET h f 1,HINCRBY h f 0,ZADD z 1 a,\
+        GETSET g 1,INCRBYFLOAT g 0,HMSET h f 1,HINCRBYFLOAT h f 0,RPUSH m a,LSET m 0 a,\
         RPUSH l a,LMOVE l l LEFT LEFT,LPOP l 0,XADD x MAXLEN 0 * a 1,EVAL return 1 k,EVAL return 0";
     for line in lines.split(',').flat_map(|line| [line; 2]) {
         let result = connect().await.cmd(line).wait(1, 10).await;

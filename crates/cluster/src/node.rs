@@ -78,6 +78,8 @@ pub struct Node {
     /// When the outstanding ping was sent, or 0 if there is none.
     pub ping_sent: Millis,
     pub pong_received: Millis,
+    /// The last heartbeat of any kind from the node itself.
+    pub heartbeat_received: Millis,
     pub data_received: Millis,
     pub meet_sent: Millis,
     pub fail_time: Millis,
@@ -125,6 +127,7 @@ impl Node {
             created: now,
             ping_sent: 0,
             pong_received: 0,
+            heartbeat_received: 0,
             data_received: 0,
             meet_sent: 0,
             fail_time: 0,
@@ -165,10 +168,10 @@ impl Node {
         self.is_primary() && !self.slots.is_empty()
     }
 
-    /// Returns the last time at which this or another node has heard from the node. A ping counts like
-    /// a pong, so one exchange serves both ends.
+    /// Returns the last time at which this or another node has had a heartbeat from the node. A
+    /// ping counts like a pong, so one exchange serves both ends.
     pub(crate) fn last_seen(&self) -> Millis {
-        self.pong_received.max(self.data_received)
+        self.pong_received.max(self.heartbeat_received)
     }
 }
 

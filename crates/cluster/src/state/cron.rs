@@ -170,7 +170,9 @@ impl Cluster {
         // A pong time learned from gossip is not enough: `writable_until` needs direct contact.
         // So does an observer, because no node announces its changes to it.
         let last_contact = match self.is_observer || is_voting && node.is_voting() {
-            true => node.data_received,
+            // Only a pong clears the flag.
+            _ if node.has_flag(NodeFlags::FAIL) => node.pong_received,
+            true => node.heartbeat_received,
             false => node.last_seen(),
         };
         self.now.saturating_sub(last_contact) > interval

@@ -97,6 +97,9 @@ impl Cluster {
         }
         match body {
             Body::Heartbeat { heartbeat_kind: heartbeat, gossip, invalid_gossip, extensions } => {
+                if let Some(sender) = sender {
+                    self.node_mut(sender).heartbeat_received = self.now;
+                }
                 let invalid_gossip = *invalid_gossip;
                 let heartbeat = Heartbeat {
                     link,

@@ -83,6 +83,8 @@ impl Cluster {
             return;
         }
         if is_replacing || !is_spare(me) || self.settings.is_group || self.is_observer {
+            // The primary forgets the predecessor when it learns that this node has the data.
+            self.deferred.broadcast_pong |= is_replacing;
             self.placement = Placement::Fixed;
             return;
         }

@@ -3,6 +3,7 @@
 use super::failover::{is_healthy, is_primary, with_replicas};
 use super::{Simulation, with_seeds};
 use crate::NodeId;
+use crate::message::NodeFlags;
 use crate::nodes_conf::NodesConf;
 use crate::slot_map::SlotMap;
 
@@ -122,6 +123,7 @@ fn node_that_returns_empty_takes_the_place_of_its_predecessor() {
                 replace_volume(&mut sim, node);
                 sim.run_until(4 * NODE_TIMEOUT, |sim| !sim.nodes[node].cluster.may_replace_node());
                 assert!(sim.nodes[node].cluster.myself().is_replica());
+                sim.run_until(200, |sim| sim.nodes[other].cluster.find(&old).is_none());
                 sim.run_until(4 * NODE_TIMEOUT, |sim| {
                     is_healthy(sim) && sim.nodes[1].cluster.find(&old).is_none()
                 });
@@ -149,6 +151,24 @@ fn node_that_returns_empty_waits_while_its_shard_has_no_primary() {
         }
         sim.partition.clear();
         sim.run_until(10 * NODE_TIMEOUT, |sim| sim.nodes[0].primary_port == Some(7003));
+    });
+}
+
+/// Regression test: its messages replaced the pings, whose replies clear the flag.
+#[test]
+fn primary_that_publishes_recovers_from_a_failure() {
+    with_seeds(3, |sim| {
+        let mut sim = sim.form_cluster(3);
+        sim.nodes.iter_mut().for_each(|node| node.cluster.faults.no_random_ping = true);
+        sim.partition = [0].into();
+        sim.run_until(3 * NODE_TIMEOUT, |sim| sim.has_flag(1, 0, NodeFlags::FAIL));
+        sim.partition.clear();
+        for _ in 0..3 * NODE_TIMEOUT / 100 {
+            sim.nodes[0].cluster.publish(false, b"channel", b"message");
+            sim.flush(0);
+            sim.run(100);
+        }
+        sim.assert_ok(&[0, 1, 2]);
     });
 }
 
