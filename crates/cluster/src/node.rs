@@ -74,6 +74,8 @@ pub struct Node {
     pub has_announced: bool,
     /// The predecessor of the local node, according to the last report of this node, if any.
     pub predecessor: Option<Option<Predecessor>>,
+    /// Its last heartbeat has reported data that it is not loading.
+    pub has_data: bool,
     pub created: Millis,
     /// When the outstanding ping was sent, or 0 if there is none.
     pub ping_sent: Millis,
@@ -127,6 +129,7 @@ impl Node {
             created: now,
             ping_sent: 0,
             pong_received: 0,
+            has_data: false,
             heartbeat_received: 0,
             data_received: 0,
             meet_sent: 0,

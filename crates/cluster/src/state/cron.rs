@@ -46,6 +46,9 @@ impl Cluster {
                 self.check_node(key);
             }
         }
+        if keys.iter().any(|key| self.nodes.get(key).is_some_and(Node::is_failing)) {
+            self.myself().replicas.clone().into_iter().for_each(|it| self.forget_predecessors(it));
+        }
         self.ping_shard_peers();
         self.check_vote_holdoff();
         self.resend_paused_offset();

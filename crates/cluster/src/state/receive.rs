@@ -267,7 +267,8 @@ impl Cluster {
         }
         self.process_gossip(sender, message.gossip, message.invalid_gossip);
         self.process_extensions(sender, message.extensions);
-        self.forget_predecessors(sender, header.message_flags.intersects(MessageFlags::LOADING));
+        self.node_mut(sender).has_data =
+            header.repl_offset > 0 && !header.message_flags.intersects(MessageFlags::LOADING);
     }
 
     /// Learns this node's IP address from the local address of an inbound link. A MEET always

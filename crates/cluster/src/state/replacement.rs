@@ -130,20 +130,19 @@ impl Cluster {
         Some(Predecessor { node: old.id, shard: old.shard, has_failed: old.is_failing() })
     }
 
-    /// Forgets the failed nodes that had the name of `sender`, once it has taken their place.
-    pub(super) fn forget_predecessors(&mut self, sender: NodeKey, is_loading: bool) {
-        let node = self.node(sender);
-        let is_copy = node.replica_of == Some(self.myself) && node.repl_offset > 0 && !is_loading;
+    /// Forgets the failed nodes that had the name of a replica, once it has taken their place.
+    pub(super) fn forget_predecessors(&mut self, replica: NodeKey) {
+        let Some(node) = self.nodes.get(&replica).filter(|node| node.has_data) else { return };
         // A recovery waits for nodes that may have more data, and a group removes members itself.
-        if !is_copy || !self.is_ok() || self.is_recovering() || self.settings.is_group {
+        if !self.is_ok() || self.is_recovering() || self.settings.is_group {
             return;
         }
         for key in self.lost_namesakes(node) {
             let old = self.node(key);
-            let is_covered = self.same_shard(key, sender)
+            let is_covered = self.same_shard(key, replica)
                 || !self.nodes.values().any(|it| it.shard == old.shard && it.is_voting());
             if old.has_flag(NodeFlags::FAIL) && old.slots.is_empty() && is_covered {
-                tracing::info!("Forgetting node {old}, which {} has replaced", self.node(sender));
+                tracing::info!("Forgetting node {old}, which {} has replaced", self.node(replica));
                 self.forget_node(key, self.settings.blacklist_ttl);
                 self.deferred.broadcast_pong = true;
             }

@@ -123,7 +123,15 @@ fn node_that_returns_empty_takes_the_place_of_its_predecessor() {
                 replace_volume(&mut sim, node);
                 sim.run_until(4 * NODE_TIMEOUT, |sim| !sim.nodes[node].cluster.may_replace_node());
                 assert!(sim.nodes[node].cluster.myself().is_replica());
-                sim.run_until(200, |sim| sim.nodes[other].cluster.find(&old).is_none());
+                let flags = |sim: &Simulation| {
+                    let cluster = &sim.nodes[other].cluster;
+                    cluster.find(&old).map(|key| cluster.node(key).flags)
+                };
+                sim.run_until(2 * NODE_TIMEOUT, |sim| {
+                    sim.knows(other, node)
+                        && flags(sim).is_none_or(|it| it.contains(NodeFlags::FAIL))
+                });
+                sim.run_until(300, |sim| flags(sim).is_none());
                 sim.run_until(4 * NODE_TIMEOUT, |sim| {
                     is_healthy(sim) && sim.nodes[1].cluster.find(&old).is_none()
                 });
