@@ -10,6 +10,7 @@ pub mod crash;
 pub mod dispatch;
 pub mod feed;
 pub mod logging;
+pub mod memory_policy;
 pub mod migration;
 pub mod net;
 pub mod node;

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 /// The top-level modules from the lowest layer to the highest. A module may import only the
 /// modules that precede it.
-const LAYERS: [&str; 21] = [
+const LAYERS: [&str; 22] = [
     "logging",
     "crash",
     "process",
+    "memory_policy",
     "session",
     "pubsub",
     "server",

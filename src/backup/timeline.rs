@@ -14,7 +14,7 @@ use tsubame_backup::format::{
 };
 use tsubame_backup::{Store, StoreError, allocated_bytes_max};
 use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_base::sys::{TemporaryMemory, unix_ms};
+use tsubame_base::sys::{TemporaryMemory, kind, unix_ms};
 use tsubame_cluster::SLOTS;
 use tsubame_storage::oplog::Reader;
 
@@ -330,7 +330,7 @@ struct Batch {
     /// The segments are in the storage, and only the manifest remains to be written.
     is_stored: Cell<bool>,
     /// Keeps the segments from causing eviction.
-    temporary: TemporaryMemory,
+    temporary: TemporaryMemory<kind::Backups>,
 }
 
 /// Reads the log in exact lengths.
@@ -339,7 +339,7 @@ struct SegmentReader {
     /// Data that has been read but is not in a segment yet.
     unused: Vec<SharedBytes>,
     /// Keeps the chunks from causing eviction between their removal from the log and their release.
-    temporary: TemporaryMemory,
+    temporary: TemporaryMemory<kind::Backups>,
 }
 
 impl SegmentReader {

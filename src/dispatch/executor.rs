@@ -9,7 +9,7 @@ use tsubame_acl::DenialEvent;
 use tsubame_base::protocol::SharedPart;
 use tsubame_base::shard::HeldLatches;
 use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_base::sys::{CapacityCheck, TemporaryMemory, unix_us};
+use tsubame_base::sys::{CapacityCheck, TemporaryMemory, kind, unix_us};
 use tsubame_storage::keyspace::{
     Effects, KeyHint, Keyspace, ShardData, Store, VolatileCounts, WatchFlag,
 };
@@ -18,10 +18,11 @@ use tsubame_transport::tls;
 
 use super::commit::LogState;
 use super::locking::Locking;
-use super::maintenance::compaction::{BackgroundSweep, UrgentSweep};
-use super::maintenance::memory::EvictionState;
-use super::maintenance::quotas::QuotaState;
 use super::maintenance::scans::ScanBudgets;
+use super::memory::compaction::{BackgroundSweep, UrgentSweep};
+use super::memory::garbage::GarbageSearch;
+use super::memory::quotas::QuotaState;
+use super::memory::server::EvictionState;
 use super::transaction::Transaction;
 use crate::server::{Server, WatchedKey};
 
@@ -88,6 +89,7 @@ pub struct Timing {
 pub(super) struct CronState {
     /// The index of the home shard that active expiry visits next.
     pub(super) expire_cursor: usize,
+    pub(super) garbage: GarbageSearch,
     /// The cold values of some expired keys are being read.
     pub(super) has_cold_expiries: bool,
     /// The numbers of volatile keys and hashes in each home shard, as of the last expiry cycle.
@@ -115,7 +117,7 @@ pub struct Buffers {
     /// A reusable buffer for the keys of commands that a script calls.
     pub(super) script_keys: Vec<KeyHint>,
     /// Accounts for the unused capacity of this executor's buffers.
-    spare_capacity: TemporaryMemory,
+    spare_capacity: TemporaryMemory<kind::Buffers>,
 }
 
 impl Executor {

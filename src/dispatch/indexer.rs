@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tsubame_base::sys::{TemporaryMemory, unix_ms};
+use tsubame_base::sys::{TemporaryMemory, kind, unix_ms};
 use tsubame_cluster::SlotSet;
 use tsubame_storage::keyspace::{DatabaseReset, Keyspace};
 
@@ -169,7 +169,7 @@ fn maintain(server: &Arc<Server>, index: &Arc<Index>) -> Due {
     let before = Arc::downgrade(&index.snapshot());
     let scan = advance_scan(server, index);
     // Building a segment takes several times its size.
-    let allocated = TemporaryMemory::default();
+    let allocated = TemporaryMemory::<kind::Search>::default();
     let _scratch = server.memory.accounting.scratch_thread(&allocated);
     let after = index.refresh(&server.search, &server.engine.store);
     if let Some(merge) = index.merge() {

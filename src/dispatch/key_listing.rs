@@ -9,7 +9,7 @@ use tsubame_base::glob;
 use tsubame_base::protocol::{Reply, RespVersion};
 use tsubame_base::shard::AtomicSlotSet;
 use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_storage::keyspace::{KeyCollector, KeyNames, key_slot};
 
 use super::call::Call;
@@ -68,7 +68,7 @@ struct ShardScanner {
     walk: ShardWalk,
     names: KeyNames,
     /// Accounts for the capacity of `names`.
-    temporary: TemporaryMemory,
+    temporary: TemporaryMemory<kind::Commands>,
     ticks: u64,
 }
 

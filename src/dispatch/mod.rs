@@ -22,6 +22,7 @@ mod indexer;
 mod key_listing;
 mod locking;
 mod maintenance;
+mod memory;
 mod process;
 mod push_delivery;
 mod replay;
@@ -55,7 +56,7 @@ pub use replay::{
 pub use reporting::monitor::feed_always as feed_monitors;
 pub use shard_walk::{LATCH_HOLD_US, ShardWalk};
 pub use task::{TASK_SLICE_US, Task, TaskProgress, Ticket, on_worker, under_barrier};
-pub use tiering::{demotion_target_bytes, read_requested};
+pub use tiering::read_requested;
 pub use transaction::fiber::{
     BUSY_SLICE_US_MAX, Context, Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool,
     Suspension, TimeSlice,

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
 use tsubame_base::shard::KeyspaceAccess;
+use tsubame_base::shared_bytes::LONG_BYTES;
 
 use super::admission::redirect;
 use super::call::{Call, Cost, Origin, write_error};
@@ -14,7 +15,7 @@ use super::reporting::{monitor, slot_stats};
 use super::tiering;
 use super::transaction::offload;
 use super::{admission, key_listing, push_delivery};
-use crate::server::command::{Command, CommandError, Flags, Run, Stop, WaitReason};
+use crate::server::command::{Command, CommandError, Flags, Group, Run, Stop, WaitReason};
 use crate::server::{Client, QueuedCommand, RetryState};
 use crate::session::{ClientFlags, Message};
 
@@ -47,6 +48,9 @@ pub fn process(
     } else if let Some(command) = command {
         let call = &mut Call::new(executor, client, command, args, out, Origin::Client);
         result = start_or_resume(call).or_else(|stop| handle_stop(call, stop));
+        if call.client.awaits_reply_budget || call.server().is_over_reply_budget() {
+            result = result.and_then(|()| check_reply_size(call, reply_start));
+        }
     } else {
         reject_unknown(executor, client, args, out);
     }
@@ -158,6 +162,29 @@ fn start_or_resume(call: &mut Call<'_>) -> Result<(), Stop> {
     if let Some(slot) = slot.or(executor.script_slot).filter(|_| executor.has_slot_stats()) {
         let reply_bytes = executor.reply_bytes(out, reply_start);
         slot_stats::record_command(executor, slot, args, queued_bytes, reply_bytes, log_meter);
+    }
+    Ok(())
+}
+
+/// Discards a large reply while the unsent replies exceed their budget, if the command can simply be
+/// repeated. The client then waits at admission.
+#[cold]
+fn check_reply_size(call: &mut Call<'_>, reply_start: usize) -> Result<(), WaitReason> {
+    let Call { executor, client, command, out, .. } = call;
+    // `DUMP-PIECES` advances a cursor.
+    let is_repeatable = command.flags.intersects(Flags::READONLY)
+        && matches!(command.spec.run, Run::OnShard(_))
+        && command.spec.group != Group::Generic
+        && !client.flags.intersects(ClientFlags::REPLY_OFF.union(ClientFlags::REPLY_SKIP));
+    // A long string is sent from the keyspace, without a copy.
+    let parts = executor.buffers.shared_reply_parts.iter().filter(|it| it.at >= reply_start);
+    let part_bytes: usize = parts.map(|it| it.bytes.len()).filter(|len| *len < LONG_BYTES).sum();
+    client.awaits_reply_budget = is_repeatable
+        && executor.server.is_over_reply_budget()
+        && out.len() - reply_start + part_bytes >= LONG_BYTES;
+    if client.awaits_reply_budget {
+        client.end_pending_reply();
+        return Err(WaitReason::Output);
     }
     Ok(())
 }

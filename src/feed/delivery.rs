@@ -5,10 +5,10 @@ use tsubame_storage::feed::{Action, Batch, StreamName};
 use tsubame_storage::keyspace::{Key, key_slot};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
-use super::{sender, stream};
+use super::sender;
 use crate::dispatch::{BackgroundWriter, Executor, Task, TaskProgress};
-use crate::server::Server;
 use crate::server::command::{CommandResult, Stop};
+use crate::server::{Server, feed_stream};
 use crate::session::Message;
 
 /// The task starts no further batch after this time. It must keep up with a whole round of writes.
@@ -43,6 +43,9 @@ pub fn delivery_task() -> Task {
             if let Err(stop) = results.fold(Ok(()), Result::and) {
                 return TaskProgress::Stopped(stop);
             }
+            // No admission check limits these writes.
+            executor.evict_if_needed();
+            streams.iter().for_each(|stream| _ = executor.enforce_quota(stream.db));
         }
     })
 }
@@ -67,7 +70,7 @@ pub fn cron(executor: &mut Executor) {
         let key = Key::new(feed.stream.as_bytes());
         if executor.spin_latch(key.slot) {
             let may_write = matches!(route(executor, key.bytes), Route::Local);
-            stream::inspect(&server, &mut executor.keyspace(feed.db), &key, may_write);
+            feed_stream::inspect(&server, &mut executor.keyspace(feed.db), &key, may_write);
             executor.effects.log.end_transaction();
         }
         executor.commit();
@@ -190,7 +193,7 @@ fn append_batch(executor: &mut Executor, stream: &StreamName, key: &Key<'_>) -> 
     let limits =
         server.config.feed_stream_limits(stream.db, key.bytes).unwrap_or(StreamLimits::NONE);
     let loader = &mut NodeLoader::unlimited(ReadMode::OnWorker);
-    stream::append(&server, ks, key, batch.records(), limits, loader)?;
+    feed_stream::append(&server, ks, key, batch.records(), limits, loader)?;
     remove(executor, stream, &batch);
     Ok(())
 }

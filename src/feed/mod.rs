@@ -6,9 +6,7 @@
 mod delivery;
 mod reply;
 mod sender;
-mod stream;
 
 pub use delivery::{cron, delivery_task};
 pub use reply::AppendReply;
 pub use sender::{APPEND_COMMAND, POLL_ARGUMENT};
-pub use stream::append;

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_storage::keyspace::{FromConfig, LockSet};
 use tsubame_storage::oplog::{LogDecoder, LogFormat, write_command};
 use tsubame_storage::rdb::{self, Encoder, Format};
@@ -60,6 +61,8 @@ pub struct MigrateBatch {
     pub locks: LockSet,
     /// One serialized RESTORE per key, in the order of `keys`.
     pub requests: SharedBytes,
+    /// Keeps the requests from causing eviction.
+    pub _memory: TemporaryMemory<kind::Migrations>,
     /// The COPY option: the keys are not deleted locally.
     pub is_copy: bool,
 }

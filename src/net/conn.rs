@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use rustix::buffer::spare_capacity;
 use tsubame_base::protocol::{PartialRequest, REQUEST_BYTES_MAX, RequestLimits};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
-use tsubame_base::sys::{lazy_free, scratch};
+use tsubame_base::sys::{TemporaryMemory, kind, lazy_free, scratch, size_class};
 use tsubame_transport::socket::Socket;
 use tsubame_transport::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
 
@@ -47,9 +47,11 @@ pub(super) struct Conn {
     pub(super) read_closed: bool,
     /// Input that has not been executed: an incomplete request, or the requests that follow a wait.
     pub(super) query_buffer: Vec<u8>,
-    /// Input that was received during a blocking command. Reads return it in place of the
+    /// Input that was received while a command was waiting. Reads return it in place of the
     /// socket's, so that a round never has to parse all of it.
     read_ahead: VecDeque<u8>,
+    /// Covers that input and a large query buffer, which must not cause eviction.
+    exempt_input: TemporaryMemory<kind::Requests>,
     /// The maximum size of the next read into the input buffer of a round.
     pub(super) read_bytes: usize,
     /// The parser state for the incomplete request at the start of the query buffer.
@@ -61,6 +63,8 @@ pub(super) struct Conn {
     pub(super) has_fiber_turn: bool,
     /// Its next round retries a command after backpressure or a fence, and reads no further input.
     pub(super) has_backpressure: bool,
+    /// Its number of commands when it last began to wait for the reply budget, and the tick of that.
+    pub(super) output_turn: (u64, u64),
     /// The number of received bytes whose requests need no further publish fence.
     pub(super) fenced_bytes: u64,
     /// Identifies the last publish fence that it had to wait for.
@@ -176,11 +180,13 @@ impl Conn {
             read_closed: false,
             query_buffer: Vec::new(),
             read_ahead: VecDeque::new(),
+            exempt_input: TemporaryMemory::default(),
             read_bytes: READ_BYTES,
             resume: None,
             awaits_auth: false,
             has_fiber_turn: false,
             has_backpressure: false,
+            output_turn: (0, 0),
             fenced_bytes: 0,
             fence_started_at: 0,
             has_passed_fence: false,
@@ -277,7 +283,7 @@ impl Conn {
     }
 
     /// Like [`Conn::send`], for a large string that is shared instead of copied.
-    pub(super) fn send_shared(&mut self, bytes: SharedBytes) -> io::Result<()> {
+    pub(super) fn send_shared(&mut self, bytes: &SharedBytes) -> io::Result<()> {
         self.output.push_shared(bytes);
         self.send_pending()
     }
@@ -498,7 +504,7 @@ impl Conn {
 
     /// Returns the number of received bytes that have not been executed.
     #[inline]
-    fn input_bytes(&self) -> usize {
+    pub(super) fn input_bytes(&self) -> usize {
         self.query_buffer.len() + self.read_ahead.len()
     }
 
@@ -559,7 +565,7 @@ impl Conn {
         {
             pending.abandon();
         }
-        self.output.charge_if_slow(now_ms);
+        self.exempt_input(0);
         self.resize_reply_buffer(executor);
         self.publish_query_buffer_stats();
     }
@@ -658,6 +664,35 @@ impl Conn {
     }
 
     // Memory accounting
+
+    /// Excludes large input buffers from `maxmemory`, including one of `taken_bytes` that the round has
+    /// taken. Returns `true` if that amount has changed.
+    #[inline]
+    pub(super) fn exempt_input(&self, taken_bytes: usize) -> bool {
+        let large = |bytes| if bytes >= LONG_BYTES { size_class(bytes) } else { 0 };
+        let bytes =
+            large(self.query_buffer.capacity()) + large(taken_bytes) + self.read_ahead.capacity();
+        let has_changed = bytes != self.exempt_input.get();
+        self.exempt_input.set(bytes);
+        has_changed
+    }
+
+    /// Returns `true` if the client waits for the reply budget, and has probably gone.
+    pub(super) fn has_abandoned_wait(&self, now_ms: u64) -> bool {
+        let active_ms = self.client.info.last_active_ms.load(Ordering::Relaxed);
+        self.read_closed
+            && self.state == ConnState::Waiting(WaitReason::Output)
+            && now_ms.saturating_sub(active_ms) > HALF_CLOSED_WAIT_MS
+    }
+
+    /// Returns `true` if the client has stopped reading its replies. Must be called periodically.
+    pub(super) fn is_stalled(&mut self, now_ms: u64) -> bool {
+        // The kernel reports free space only when there is much of it. An error recurs later.
+        self.output.is_stalled(now_ms)
+            && !self.is_held()
+            && self.send_pending().is_ok()
+            && self.output.is_stalled(now_ms)
+    }
 
     /// Publishes the query buffer sizes for `CLIENT LIST`.
     pub(super) fn publish_query_buffer_stats(&self) {

@@ -5,8 +5,8 @@ use std::io::{self, IoSlice, Write};
 use std::ops::Deref;
 
 use smallvec::SmallVec;
-use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_base::sys::{TemporaryMemory, size_class};
+use tsubame_base::shared_bytes::{ReplyBytes, SharedBytes};
+use tsubame_base::sys::{TemporaryMemory, kind, size_class};
 
 /// Minimum capacity of a chunk.
 const CHUNK_BYTES_MIN: usize = 16 * 1024;
@@ -23,15 +23,15 @@ const BATCH_CHUNKS_MAX: usize = 64;
 /// Longer replies are sent at once even if a `WAIT` follows them.
 pub(super) const DEFERRED_BYTES_MAX: usize = 4096;
 
-/// Replies count towards `maxmemory` once the client has been behind for this long.
-const GRACE_MS: u64 = 1000;
+/// A client has stopped reading if its socket has accepted nothing for this long.
+const STALL_MS: u64 = 5000;
 
 /// A piece of queued output.
 #[derive(Debug)]
 enum Chunk {
-    Owned(Vec<u8>, TemporaryMemory),
+    Owned(Vec<u8>, #[expect(dead_code, reason = "it is a guard")] TemporaryMemory<kind::Replies>),
     /// A large string that is shared with the keyspace, or messages that have other recipients.
-    Shared(SharedBytes),
+    Shared(ReplyBytes),
 }
 
 impl Deref for Chunk {
@@ -63,7 +63,7 @@ pub(super) struct OutputQueue {
     sent: usize,
     bytes: usize,
     capacity: usize,
-    /// When [`OutputQueue::charge_if_slow`] first found the queue non-empty, or 0.
+    /// When [`OutputQueue::is_stalled`] was first called after the last progress, or 0.
     since_ms: u64,
 }
 
@@ -94,11 +94,12 @@ impl OutputQueue {
             last.extend_from_slice(&rest[..fitting]);
             rest = &rest[fitting..];
         }
-        if !rest.is_empty() {
+        // A long reply is freed as it is sent.
+        for part in rest.chunks(SEND_BYTES_MAX) {
             // Request the allocator's whole size class. Unaccounted slack would be attributed to
             // the data set.
-            let mut chunk = Vec::with_capacity(size_class(rest.len().max(CHUNK_BYTES_MIN)));
-            chunk.extend_from_slice(rest);
+            let mut chunk = Vec::with_capacity(size_class(part.len().max(CHUNK_BYTES_MIN)));
+            chunk.extend_from_slice(part);
             self.capacity += chunk.capacity();
             let temporary = TemporaryMemory::new(chunk.capacity());
             self.chunks.push_back(Chunk::Owned(chunk, temporary));
@@ -116,34 +117,25 @@ impl OutputQueue {
         if self.is_batch_full() && bytes.len() < CHUNK_BYTES_MIN {
             self.push(bytes);
         } else {
-            self.push_shared(bytes.clone());
+            self.push_shared(bytes);
         }
     }
 
     /// Appends bytes without copying them.
-    pub(super) fn push_shared(&mut self, bytes: SharedBytes) {
+    pub(super) fn push_shared(&mut self, bytes: &SharedBytes) {
         if !bytes.is_empty() {
             self.bytes += bytes.len();
             self.capacity += bytes.len();
-            self.chunks.push_back(Chunk::Shared(bytes));
+            self.chunks.push_back(Chunk::Shared(bytes.to_reply()));
         }
     }
 
-    /// Makes the replies of a slow client count towards `maxmemory`. Called periodically.
-    pub(super) fn charge_if_slow(&mut self, now_ms: u64) {
-        if self.is_empty() {
-            return;
-        }
-        if self.since_ms == 0 {
+    /// Returns `true` if the client has stopped reading. Must be called periodically.
+    pub(super) fn is_stalled(&mut self, now_ms: u64) -> bool {
+        if self.since_ms == 0 && !self.is_empty() {
             self.since_ms = now_ms;
-        } else if now_ms.abs_diff(self.since_ms) >= GRACE_MS {
-            for chunk in &self.chunks {
-                match chunk {
-                    Chunk::Owned(_, temporary) => temporary.set(0),
-                    Chunk::Shared(bytes) => bytes.end_temporary(),
-                }
-            }
         }
+        self.since_ms != 0 && now_ms.abs_diff(self.since_ms) >= STALL_MS
     }
 
     /// Writes until the queue is empty, the writer would block or `max` bytes are written. Returns
@@ -167,7 +159,6 @@ impl OutputQueue {
             }
         }
         self.chunks = VecDeque::new();
-        self.since_ms = 0;
         Ok(true)
     }
 
@@ -187,6 +178,7 @@ impl OutputQueue {
     fn consume(&mut self, bytes: usize) {
         self.bytes -= bytes;
         self.sent += bytes;
+        self.since_ms = 0;
         while let Some(first) = self.chunks.front().filter(|first| first.len() <= self.sent) {
             self.sent -= first.len();
             self.capacity -= first.capacity();
@@ -254,7 +246,7 @@ mod tests {
                 let bytes: Vec<u8> = (0..push).map(|n| (n * 31 + pushed.len()) as u8).collect();
                 pushed.extend_from_slice(&bytes);
                 if is_shared {
-                    pending.push_shared(bytes.into());
+                    pending.push_shared(&bytes.into());
                 } else {
                     pending.push(&bytes);
                 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_base::sys::{SpillArea, TemporaryMemory, unix_ms};
+use tsubame_base::sys::{SpillArea, TemporaryMemory, kind, unix_ms};
 use tsubame_storage::oplog::{Oplog, Reader};
 
 use super::primary_link::repl_timeout;
@@ -50,7 +50,7 @@ pub(crate) struct Transfer {
     state: watch::Sender<TransferState>,
     writer_thread: Thread,
     /// Keeps the buffer from causing eviction. The writer and the readers update it.
-    temporary: Mutex<TemporaryMemory>,
+    temporary: Mutex<TemporaryMemory<kind::Snapshots>>,
 }
 
 impl Transfer {

@@ -338,6 +338,8 @@ pub struct Client {
     /// Whether its last transaction was long, which predicts the next one. `None` before the first.
     pub was_long: Option<bool>,
     pub limits: ClientLimits,
+    /// The reply to its next command was too large while the unsent replies exceeded their budget.
+    pub awaits_reply_budget: bool,
     /// Set while another thread works on its command.
     pub pending_reply: Option<PendingReply>,
     /// The value that it is reading with `DUMP-PIECES`.
@@ -393,6 +395,7 @@ impl Client {
             retry: None,
             cold_reads: None,
             was_long: None,
+            awaits_reply_budget: false,
             limits: ClientLimits::default(),
             pending_reply: None,
             dump: None,

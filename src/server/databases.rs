@@ -3,6 +3,8 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use super::LimitState;
+
 /// An idle database saves up this much of its rate.
 const BURST_MS: u64 = 100;
 
@@ -24,10 +26,7 @@ pub struct DatabaseState {
     pub rejected_commands: AtomicU64,
     /// About the number of commands that have waited for its rate.
     pub delayed_commands: AtomicU64,
-    /// The Unix time of the last eviction for its quota, within a second.
-    pub evicted_at_ms: AtomicU64,
-    /// The fewest bytes by which it has exceeded its quota since the limits last changed.
-    lowest_excess: AtomicU64,
+    pub limit_state: LimitState,
     /// The monotonic time up to which its rate is used up.
     reserved_until_ns: AtomicU64,
 }
@@ -54,8 +53,7 @@ impl DatabaseStates {
     }
 
     pub fn get(&self, db: u16) -> &DatabaseState {
-        let new = || DatabaseState { lowest_excess: u64::MAX.into(), ..DatabaseState::default() };
-        self.0[usize::from(db)].get_or_init(|| Box::new(new()))
+        self.0[usize::from(db)].get_or_init(Box::default)
     }
 
     /// Returns `true` if a database has evicted keys since the statistics were reset.
@@ -66,7 +64,6 @@ impl DatabaseStates {
     /// Forgets what depends on the previous limits.
     pub fn reset_limits(&self) {
         for state in self.0.iter().filter_map(OnceLock::get) {
-            state.reset_excess();
             state.reserved_until_ns.store(0, Relaxed);
         }
     }
@@ -82,20 +79,6 @@ impl DatabaseStates {
 }
 
 impl DatabaseState {
-    /// Records by how many bytes the quota is exceeded. Returns how far that is above its lowest value.
-    pub fn record_excess(&self, bytes: u64) -> u64 {
-        let lowest = self.lowest_excess.load(Relaxed);
-        if bytes < lowest {
-            self.lowest_excess.fetch_min(bytes, Relaxed);
-        }
-        bytes.saturating_sub(lowest)
-    }
-
-    /// Accepts the current excess, because writes have not caused it.
-    pub fn reset_excess(&self) {
-        self.lowest_excess.store(u64::MAX, Relaxed);
-    }
-
     /// Returns the monotonic time of the next free turn, in milliseconds.
     pub fn next_turn_ms(&self) -> u64 {
         self.reserved_until_ns.load(Relaxed) / NANOS_PER_MS

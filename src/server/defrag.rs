@@ -14,7 +14,7 @@ use tsubame_storage::keyspace::ShardDefrag;
 use tsubame_storage::stats::OverLimitTimer;
 
 use super::Server;
-use super::tiering::memory_budget;
+use crate::memory_policy::memory_budget;
 
 /// A pass is ineffective if it moves less than one in this many of the allocations it examines.
 const EFFECTIVE_DIVISOR: u64 = 100;

@@ -10,12 +10,14 @@ mod databases;
 mod debug_switches;
 mod defrag;
 mod describe_client;
+pub mod feed_stream;
 mod feeds;
 mod fieldsets;
 mod held_messages;
 mod hot_keys;
 mod listen;
 pub mod member_auth;
+mod memory_limits;
 mod notify;
 mod pause;
 mod placement;
@@ -70,6 +72,7 @@ pub use fieldsets::{Fieldset, Fieldsets};
 pub use held_messages::HeldMessages;
 pub use hot_keys::{HotKeyReport, HotKeyTracker, ResourceUsage};
 pub use listen::{ListenError, Listeners, bind_admin, bind_all, check_addresses};
+pub use memory_limits::{CHECKED_VALUE_BYTES_MIN, LimitState};
 pub use pause::{PauseKind, PausePurpose, PauseState};
 pub use placement::{Affinity, ConnLoad, Placement};
 pub use services::{LogSink, Services};
@@ -192,8 +195,9 @@ pub struct Memory {
     /// If the last snapshot that was loaded came from a server with many compressed values: about
     /// the memory that this server used. Otherwise 0.
     pub loaded_bytes_max: AtomicU64,
-    /// The Unix time of the last eviction, within a second.
-    pub evicted_at_ms: AtomicU64,
+    pub limit_state: LimitState,
+    /// The unsent replies exceed their budget. See [`Server::check_reply_budget`].
+    pub is_over_reply_budget: AtomicBool,
     pub huge_pages: parking_lot::Mutex<HugePagePolicy>,
 }
 
@@ -308,29 +312,6 @@ impl Server {
     #[inline]
     pub fn has_snapshot_backpressure(&self) -> bool {
         self.memory.snapshot_backpressure.large_values.load(Ordering::Relaxed)
-    }
-
-    /// Returns the number of bytes by which the counted memory exceeds `max`. Client memory above
-    /// `maxmemory-clients` is not counted, because clients are evicted for it instead of keys.
-    #[inline]
-    pub fn memory_above(&self, max: u64) -> u64 {
-        let uncounted = || {
-            let client_excess = match self.client_memory_max() {
-                0 => 0,
-                clients_max => self.clients.memory().saturating_sub(clients_max),
-            };
-            client_excess
-                + self.clients.closing_bytes()
-                + self.clients.admin.exempt_bytes()
-                + self.clients.sentinel.exempt_bytes()
-                + self.log_memory().beyond_backlog
-        };
-        // Read this before and after the total, because other threads change both concurrently.
-        let before = uncounted();
-        match self.memory.accounting.counted().saturating_sub(max) {
-            above if above <= before => 0,
-            above => above.saturating_sub(before.max(uncounted())),
-        }
     }
 
     /// Returns the memory used by the log. The part kept only for lagging readers does not count

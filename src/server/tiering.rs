@@ -29,17 +29,6 @@ const FILL_PERCENT: u64 = 72;
 /// the memory gradually.
 const DISPLACEMENT_PERIOD_MS: u64 = 60_000;
 
-/// The resident memory that does not depend on the data: the program, stacks and allocator caches.
-const PROCESS_BYTES: u64 = 24 << 20;
-
-/// The memory of the process is not deducted below this budget, because values would have no room.
-const BUDGET_BYTES_MIN: u64 = 64 << 20;
-
-/// Returns the part of `maxmemory` that the heap should use while values can be demoted.
-pub fn memory_budget(maxmemory: u64) -> u64 {
-    maxmemory.saturating_sub(PROCESS_BYTES).max(BUDGET_BYTES_MIN).min(maxmemory)
-}
-
 impl Server {
     /// Returns how much the device can take until it is `margin_percent` below its fill level, or `None`
     /// without tiered storage. The result is negative above that level.

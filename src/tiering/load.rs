@@ -9,7 +9,7 @@ use tsubame_base::sys::temporary::{self, ThreadRole};
 use tsubame_storage::keyspace::{WriteBatch, demote_nodes};
 use tsubame_types::node_tiering::{NodePosition, TieredNodes};
 
-use crate::dispatch::demotion_target_bytes;
+use crate::memory_policy::demotion_target_bytes;
 use crate::server::Server;
 use crate::server::tiering::{DeviceStatus, WriteJob, WriteOrigin};
 

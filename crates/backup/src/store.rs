@@ -8,7 +8,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload};
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_config::BackupUrl;
 use tsubame_storage::rdb::Checksum;
 
@@ -268,7 +268,7 @@ struct Parts {
     bytes: usize,
     part_bytes: usize,
     /// Keeps the chunks, and the part that is being uploaded, from causing eviction.
-    temporary: TemporaryMemory,
+    temporary: TemporaryMemory<kind::Backups>,
 }
 
 impl Parts {

@@ -6,9 +6,10 @@
 use std::fmt;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::sys::size_class;
-use crate::sys::{TemporaryMemory, lazy_free};
+use crate::sys::{TemporaryMemory, kind, lazy_free};
 
 /// Minimum length in bytes from which a stored string is shared with replies instead of copied.
 pub const SHARED_BYTES_MIN: usize = 16 * 1024;
@@ -17,39 +18,67 @@ pub const SHARED_BYTES_MIN: usize = 16 * 1024;
 pub const LONG_BYTES: usize = 256 * 1024;
 
 /// A slice of a reference-counted, copy-on-write buffer.
+pub struct SharedBytes(ReplyBytes);
+
+/// The same as part of an unsent reply. A buffer that only replies refer to, such as that of a deleted
+/// value, does not count towards `maxmemory`.
 #[derive(Clone)]
-pub struct SharedBytes {
+pub struct ReplyBytes {
     buffer: Arc<Buffer>,
     start: usize,
     end: usize,
 }
 
-struct Buffer(Vec<u8>, TemporaryMemory);
+struct Buffer {
+    bytes: Vec<u8>,
+    /// The number of [`SharedBytes`].
+    owners: AtomicUsize,
+    temporary: TemporaryMemory<kind::Replies>,
+}
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        lazy_free::free_buffer(std::mem::take(&mut self.0));
+        lazy_free::free_buffer(std::mem::take(&mut self.bytes));
+    }
+}
+
+impl Clone for SharedBytes {
+    #[inline]
+    fn clone(&self) -> Self {
+        self.0.buffer.owners.fetch_add(1, Ordering::Relaxed);
+        Self(self.0.clone())
+    }
+}
+
+impl Drop for SharedBytes {
+    #[inline]
+    fn drop(&mut self) {
+        let buffer = &self.0.buffer;
+        if Arc::strong_count(buffer) > 1 && buffer.owners.fetch_sub(1, Ordering::AcqRel) == 1 {
+            buffer.temporary.set(self.heap_bytes());
+        }
     }
 }
 
 impl SharedBytes {
-    /// Creates a buffer that does not count towards `maxmemory`, such as a reply.
+    /// Creates a buffer for replies, which does not count towards `maxmemory`.
     pub fn temporary(bytes: Vec<u8>) -> Self {
         let this = Self::from(bytes);
-        this.buffer.1.set(this.heap_bytes());
+        this.0.buffer.temporary.set(this.heap_bytes());
         this
     }
 
-    /// Makes a [temporary](Self::temporary) buffer count towards `maxmemory`.
-    pub fn end_temporary(&self) {
-        self.buffer.1.set(0);
+    #[inline]
+    pub fn to_reply(&self) -> ReplyBytes {
+        self.0.clone()
     }
 
     /// Returns a subslice that shares the buffer.
     pub fn slice(&self, range: Range<usize>) -> Self {
         assert!(range.start <= range.end && range.end <= self.len());
-        let (start, end) = (self.start + range.start, self.start + range.end);
-        Self { buffer: self.buffer.clone(), start, end }
+        let mut slice = self.clone();
+        (slice.0.start, slice.0.end) = (self.0.start + range.start, self.0.start + range.end);
+        slice
     }
 
     /// Returns a shared handle to `bytes` if they lie within this slice and cover more than half of
@@ -58,16 +87,15 @@ impl SharedBytes {
     pub fn try_share(&self, bytes: &[u8]) -> Option<Self> {
         let start = bytes.as_ptr().addr().checked_sub(self.as_ptr().addr())?;
         let is_inside = start + bytes.len() <= self.len();
-        let is_most_of_buffer = bytes.len() > self.buffer.0.capacity() / 2;
+        let is_most_of_buffer = bytes.len() > self.0.buffer.bytes.capacity() / 2;
         let is_wasteful = bytes.len() < LONG_BYTES && self.heap_bytes() > size_class(bytes.len());
         (is_inside && is_most_of_buffer && !is_wasteful)
             .then(|| self.slice(start..start + bytes.len()))
     }
 
     /// Returns the whole buffer if this is the only handle to it.
-    pub fn into_buffer(self) -> Option<Vec<u8>> {
-        let mut buffer = Arc::into_inner(self.buffer)?;
-        Some(std::mem::take(&mut buffer.0))
+    pub fn into_buffer(mut self) -> Option<Vec<u8>> {
+        Arc::get_mut(&mut self.0.buffer).map(|buffer| std::mem::take(&mut buffer.bytes))
     }
 
     /// Writes `patch` at offset `at`, growing the slice if necessary. A gap before `at` is filled
@@ -75,19 +103,20 @@ impl SharedBytes {
     pub fn write_at(&mut self, at: usize, patch: &[u8]) {
         let (bytes, start) = self.make_unique();
         write_at(bytes, start + at, patch);
-        self.end = bytes.len();
+        self.0.end = bytes.len();
     }
 
     /// Replaces the contents if no other handle exists, and a new buffer would have the same size.
     /// Returns `true` if it did.
     pub fn try_overwrite(&mut self, bytes: &[u8]) -> bool {
         let fits = self.heap_bytes() == size_class(bytes.len());
-        let Some(Buffer(buffer, _)) = Arc::get_mut(&mut self.buffer).filter(|_| fits) else {
+        let Some(Buffer { bytes: buffer, .. }) = Arc::get_mut(&mut self.0.buffer).filter(|_| fits)
+        else {
             return false;
         };
         buffer.clear();
         write_at(buffer, 0, bytes);
-        (self.start, self.end) = (0, bytes.len());
+        (self.0.start, self.0.end) = (0, bytes.len());
         true
     }
 
@@ -100,17 +129,17 @@ impl SharedBytes {
     /// Unshares the buffer and truncates it to the end of this slice. Returns the buffer and the
     /// start offset of the slice.
     fn make_unique(&mut self) -> (&mut Vec<u8>, usize) {
-        if Arc::get_mut(&mut self.buffer).is_none() {
+        if Arc::get_mut(&mut self.0.buffer).is_none() {
             *self = Self::from(self.to_vec());
         }
-        let buffer = Arc::get_mut(&mut self.buffer).expect("the buffer was just unshared");
-        buffer.0.truncate(self.end);
-        (&mut buffer.0, self.start)
+        let buffer = Arc::get_mut(&mut self.0.buffer).expect("the buffer was just unshared");
+        buffer.bytes.truncate(self.0.end);
+        (&mut buffer.bytes, self.0.start)
     }
 
     /// Returns the allocated size of the buffer in bytes.
     pub fn heap_bytes(&self) -> usize {
-        size_class(self.buffer.0.capacity())
+        size_class(self.0.buffer.bytes.capacity())
     }
 }
 
@@ -133,7 +162,8 @@ pub fn write_at(bytes: &mut Vec<u8>, at: usize, patch: &[u8]) {
 impl From<Vec<u8>> for SharedBytes {
     fn from(bytes: Vec<u8>) -> Self {
         let end = bytes.len();
-        Self { buffer: Arc::new(Buffer(bytes, TemporaryMemory::default())), start: 0, end }
+        let buffer = Buffer { bytes, owners: 1.into(), temporary: TemporaryMemory::default() };
+        Self(ReplyBytes { buffer: Arc::new(buffer), start: 0, end })
     }
 }
 
@@ -142,7 +172,22 @@ impl Deref for SharedBytes {
 
     #[inline]
     fn deref(&self) -> &[u8] {
-        &self.buffer.0[self.start..self.end]
+        &self.0
+    }
+}
+
+impl Deref for ReplyBytes {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        &self.buffer.bytes[self.start..self.end]
+    }
+}
+
+impl fmt::Debug for ReplyBytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ReplyBytes({} bytes)", self.len())
     }
 }
 

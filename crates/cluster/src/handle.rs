@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quanta::Clock as Ticks;
 use tokio::sync::Notify;
 use tsubame_base::shard::AtomicSlotSet;
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 
 use super::SlotSet;
 use super::node_id::NodeId;
@@ -45,7 +45,7 @@ pub struct ClusterHandle {
     /// Set while a node reads published messages too slowly.
     has_backpressure: AtomicBool,
     /// The queued messages, which must not cause eviction. Set under the lock of `shared`.
-    queue_memory: TemporaryMemory,
+    queue_memory: TemporaryMemory<kind::ClusterBus>,
     /// `queue_memory` is not zero.
     has_long_queue: AtomicBool,
     /// The [`Ticks`] value at which this node stops accepting writes.

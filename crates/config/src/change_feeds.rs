@@ -318,8 +318,7 @@ impl Config {
                 .then(|| feed.bytes_max.unwrap_or(DEFAULT_BYTES_MAX)),
         ];
         let bytes = shares.into_iter().flatten().min().expect("the last one applies otherwise");
-        // A quota would count what the stream borrows.
-        let can_borrow = limit > 0 && quota == 0;
+        let can_borrow = limit > 0 || quota > 0;
         Some(StreamLimits {
             len: feed.len_max,
             bytes,

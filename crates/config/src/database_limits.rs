@@ -34,6 +34,7 @@ pub struct DatabaseLimit {
 pub struct DatabaseLimits {
     limits: ArcSwap<LimitMap>,
     is_set: AtomicBool,
+    has_quotas: AtomicBool,
 }
 
 impl DatabaseLimits {
@@ -41,6 +42,12 @@ impl DatabaseLimits {
     #[inline]
     pub fn is_set(&self) -> bool {
         self.is_set.load(Relaxed)
+    }
+
+    /// Returns `true` if any database has a quota.
+    #[inline]
+    pub fn has_quotas(&self) -> bool {
+        self.has_quotas.load(Relaxed)
     }
 
     /// Returns the limits of a database.
@@ -168,6 +175,7 @@ impl Cell for DatabaseLimits {
         let adds = source == Source::File && !text.is_empty();
         let new = parse(&text, if adds { (*old).clone() } else { BTreeMap::new() })?;
         let (has_changed, is_set) = (new != *old, !new.is_empty());
+        self.has_quotas.store(new.values().any(|it| it.quota > 0), Relaxed);
         self.limits.store(Arc::new(new));
         self.is_set.store(is_set, Relaxed);
         Ok(has_changed)

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use tsubame_base::Identity;
 use tsubame_base::protocol::OwnedArgs;
-use tsubame_base::sys::{CapacityCheck, TemporaryMemory};
+use tsubame_base::sys::{CapacityCheck, TemporaryMemory, kind};
 
 use super::functions::RegisteredFunction;
 use super::libraries::cjson::{GlobalSettings, SharedSettings};
@@ -51,7 +51,7 @@ pub(crate) struct LuaContext {
     /// The arguments of `redis.call`, also reused.
     pub(crate) args: RefCell<OwnedArgs>,
     /// Accounts for the unused capacity of the buffers.
-    spare_capacity: TemporaryMemory,
+    spare_capacity: TemporaryMemory<kind::Buffers>,
     /// The functions registered so far, while a library is loading.
     pub(crate) registered: RefCell<Option<Vec<RegisteredFunction>>>,
 }

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use tsubame_base::sys::{TemporaryMemory, size_class};
+use tsubame_base::sys::{TemporaryMemory, kind, size_class};
 use zstd::zstd_safe::{
     self, CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat, zstd_sys,
 };
@@ -15,7 +15,7 @@ const FRAME_HEADER_BYTES_MAX: usize = 18;
 
 /// A context of this thread, which is created when it is first needed. The level bounds its size.
 /// It does not count towards `maxmemory`, because a read can allocate one.
-type Context<T> = RefCell<Option<(T, TemporaryMemory)>>;
+type Context<T> = RefCell<Option<(T, TemporaryMemory<kind::Buffers>)>>;
 
 thread_local! {
     static COMPRESSION: Context<CCtx<'static>> = const { RefCell::new(None) };

@@ -3,7 +3,8 @@
 //! Commands compress nothing. They only count the nodes that become *pending*, and the owner of the
 //! value decides when those are tried. See `docs/internals/compact-entries.md`.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 
 use crate::codec;
 
@@ -15,6 +16,12 @@ pub(crate) const NODE_BYTES_MAX: usize = 128 << 10;
 
 /// About the memory that a compressed node needs besides its payload.
 const OVERHEAD_BYTES: usize = 64;
+
+/// A compressed node is *hot* once commands have decompressed it this often.
+const HOT_READS: u8 = 3;
+
+/// A value remembers this many hot nodes, which limits the work of one lookup.
+const HOT_NODES_MAX: usize = 256;
 
 static NODES: AtomicI64 = AtomicI64::new(0);
 static SAVED_BYTES: AtomicI64 = AtomicI64::new(0);
@@ -35,10 +42,91 @@ pub trait CompressibleNodes {
     /// after they have all been tried, or after the interior of a list has been used.
     fn pending_for_ms(&mut self, now_ms: u64) -> u64;
 
+    /// Returns `true` if an inner node has been in use within the last `period_ms`. A use counts from
+    /// the first call after it.
+    fn is_interior_in_use(&mut self, now_ms: u64, period_ms: u64) -> bool;
+
+    /// Decompresses a hot node in place, which makes it pending. Returns the growth in bytes, or `None`
+    /// if no hot node is left.
+    fn expand_hot_node(&mut self) -> Option<usize>;
+
     fn compress_all(&mut self) {
         while self.pending_bytes() > 0 {
             self.compress_step();
         }
+    }
+}
+
+/// How often a compressed node has been decompressed for a read.
+#[derive(Debug, Default)]
+pub(crate) struct ReadCount(AtomicU8);
+
+impl ReadCount {
+    pub(crate) fn add(&self) {
+        self.0.store(self.0.load(Ordering::Relaxed).saturating_add(1), Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_hot(&self) -> bool {
+        self.0.load(Ordering::Relaxed) >= HOT_READS
+    }
+}
+
+impl Clone for ReadCount {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+/// What commands have done with the inner nodes of a value. `K` is the position of a node. It may be
+/// outdated, which at worst expands another node.
+#[derive(Debug, Default)]
+pub(crate) struct InteriorUse<K> {
+    hot: Mutex<Vec<K>>,
+    has_hot: AtomicBool,
+    /// 0 before the first use, and `u64::MAX` until the time of the last one is known.
+    used_ms: AtomicU64,
+}
+
+impl<K: PartialEq> InteriorUse<K> {
+    #[inline]
+    pub(crate) fn record(&self) {
+        self.used_ms.store(u64::MAX, Ordering::Relaxed);
+    }
+
+    /// See [`CompressibleNodes::is_interior_in_use`].
+    pub(crate) fn is_recent(&mut self, now_ms: u64, period_ms: u64) -> bool {
+        let used_ms = self.used_ms.get_mut();
+        *used_ms = now_ms.min(*used_ms);
+        now_ms - *used_ms < period_ms
+    }
+
+    pub(crate) fn add_hot(&self, node: K) {
+        if let Ok(mut hot) = self.hot.lock()
+            && hot.len() < HOT_NODES_MAX
+            && hot.last() != Some(&node)
+        {
+            hot.push(node);
+            self.has_hot.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_hot(&self) -> bool {
+        self.has_hot.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn take_hot(&mut self) -> Option<K> {
+        let node = self.hot.get_mut().ok().and_then(Vec::pop);
+        if node.is_none() {
+            (self.hot, self.has_hot) = Default::default();
+        }
+        node
+    }
+}
+
+impl<K: Default> Clone for InteriorUse<K> {
+    fn clone(&self) -> Self {
+        Self::default()
     }
 }
 

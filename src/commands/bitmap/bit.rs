@@ -62,6 +62,7 @@ fn setbit(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         b"1" => true,
         _ => return Err(CommandError::err("bit is not an integer or out of range")),
     };
+    cx.check_value_fits(byte_index + 1)?;
     let key = cx.ks.key(args.at(1));
     let (was_set, has_grown) =
         cx.ks.modify_string(&key, std::iter::once(byte_index..byte_index + 1), |bytes| {

@@ -237,9 +237,10 @@ fn bitfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         let end = write.offset + u64::from(write.field.bits);
         (write.offset / 8) as usize..end.div_ceil(8) as usize
     });
-    if ranges.clone().next().is_none() {
+    let Some(len) = ranges.clone().map(|range| range.end).max() else {
         return read_fields(cx, args, &operations);
-    }
+    };
+    cx.check_value_fits(len)?;
     let key = cx.ks.key(args.at(1));
     let (mut written, mut changed) = (0, 0);
     let reply = &mut cx.reply;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::value::Digest;
-use tsubame_storage::keyspace::{Entry, FromConfig, NotifyClass, Obj, Usage, ValueRef};
+use tsubame_storage::keyspace::{Entry, FromConfig, NotifyClass, Obj, StrRef, Usage, ValueRef};
 use tsubame_storage::rdb;
 use tsubame_storage::rdb::{Decoded, Encoder, Format, PayloadError, PayloadWriter};
 use tsubame_types::Limits;
@@ -334,6 +334,9 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 return Err(CommandError::InvalidPayload(error.to_string()));
             }
         };
+    if let Ok(string) = StrRef::try_from(&entry) {
+        cx.check_value_fits(string.len())?;
+    }
     // If this expires the key, its deletion must precede the command in the log.
     let (old_kind, was_blessed) =
         cx.ks.peek(&key).map(|old| (old.kind(), old.is_blessed())).unzip();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tsubame_base::protocol::Args;
 use tsubame_base::shard::ShardSet;
-use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_base::sys::{TemporaryMemory, size_class};
 use tsubame_storage::keyspace::{Key, Keyspace, LockSet};
 use tsubame_storage::oplog::write_command;
 use tsubame_storage::rdb;
@@ -182,7 +182,8 @@ fn migrate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
             source_db: cx.db,
             keys,
             locks,
-            requests: SharedBytes::temporary(requests),
+            _memory: TemporaryMemory::new(size_class(requests.capacity())),
+            requests: requests.into(),
             is_copy: options.is_copy,
         });
     }

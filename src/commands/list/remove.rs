@@ -47,6 +47,7 @@ fn lrem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let from = if count < 0 { End::Tail } else { End::Head };
     let (limit, loader) = (node_limit(cx), &mut cx.node_loader());
     let key = cx.ks.key(args.at(1));
+    cx.ks.expand_hot_nodes(&key);
     let Some(list) = cx.ks.write::<List>(&key)? else {
         cx.reply.int(0);
         return Ok(());

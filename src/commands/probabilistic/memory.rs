@@ -3,7 +3,7 @@
 use tsubame_base::sys::system_memory_bytes;
 use tsubame_config::EvictionRule;
 use tsubame_probabilistic::GrowthLimit;
-use tsubame_storage::keyspace::EvictionScope;
+use tsubame_storage::keyspace::{DbFilter, EvictionScope};
 
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{CommandError, CommandResult, Cx};
@@ -51,8 +51,9 @@ impl GrowthLimit for MemoryLimit<'_> {
         let store = &self.server.engine.store;
         let can_make_room =
             config.allows_eviction() && !config.database_limits.is_set() || store.is_tiered();
-        let evictable =
-            EvictionScope::new(store, None).eligible_dbs(store).map(|db| store.totals.memory(db));
+        let evictable = EvictionScope::new(store, DbFilter::All)
+            .eligible_dbs(store)
+            .map(|db| store.totals.memory(db));
         let fits_beside_others = |max: u64| {
             max.checked_sub(extra_bytes).is_some_and(|rest| self.server.memory_above(rest) == 0)
         };

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, RespVersion};
-use tsubame_base::sys::{TemporaryMemory, unix_ms};
+use tsubame_base::sys::{TemporaryMemory, kind, unix_ms};
 use tsubame_search::{Context, Error, Fetched, Host, Name, Plan, Selection, View};
 use tsubame_storage::keyspace::{DatabaseReset, Keyspace};
 
@@ -79,7 +79,7 @@ pub(super) struct Attempt<'a> {
     /// The reason for [`Error::Interrupted`].
     pub stop: Option<CommandError>,
     /// Covers the rows of the query.
-    memory: TemporaryMemory,
+    memory: TemporaryMemory<kind::Search>,
 }
 
 pub(super) enum Place<'a> {

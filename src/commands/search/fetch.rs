@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tsubame_base::shard::{LockTarget, ShardSet};
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_search::{Definition, Fetched, Host, Name, Selection};
 use tsubame_storage::keyspace::{Key, Keyspace, SEARCH_DB, key_slot, prefetch_keys};
 use tsubame_storage::tier::Fetches;
@@ -116,8 +116,10 @@ impl Attempt<'_> {
             Place::Pool(_) => {
                 let request = request.clone();
                 let (copies, memory) = self.with_latches(request.shards, move |server, ks| {
-                    let (memory, promotions) =
-                        (TemporaryMemory::default(), ks.store.is_tiered().then(Fetches::default));
+                    let (memory, promotions) = (
+                        TemporaryMemory::<kind::Search>::default(),
+                        ks.store.is_tiered().then(Fetches::default),
+                    );
                     Ok((memory.measure(|| request.copy(server, ks, promotions))?, memory))
                 })?;
                 // This thread frees what the worker has allocated.

@@ -10,7 +10,8 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::feed::{APPEND_COMMAND, AppendReply, POLL_ARGUMENT, append};
+use crate::feed::{APPEND_COMMAND, AppendReply, POLL_ARGUMENT};
+use crate::server::feed_stream::append;
 
 /// For a feed that this node defines, it is not refused above `maxmemory`: the records exist already,
 /// and the stream is trimmed.

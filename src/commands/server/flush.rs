@@ -176,7 +176,9 @@ fn swapdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let is_swapped = |feed: &ChangeFeed| first != second && [first, second].contains(&feed.db);
     cx.ks.capture_marker(is_swapped, "gap", Some(("reason", "swapdb")));
     if cx.server.config.database_limits.is_set() {
-        [first, second].into_iter().for_each(|db| cx.server.databases.get(db).reset_excess());
+        [first, second]
+            .into_iter()
+            .for_each(|db| cx.server.databases.get(db).limit_state.reset_backlog());
     }
     cx.reply.ok();
     Ok(())

@@ -571,7 +571,7 @@ fn check_len(cx: &Cx<'_>, old: usize, extra: usize) -> CommandResult {
     if len.is_none_or(|len| len > max) {
         return Err(CommandError::err("string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
-    Ok(())
+    cx.check_value_fits(old + extra)
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] =

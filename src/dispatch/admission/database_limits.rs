@@ -11,9 +11,9 @@ use tsubame_base::sys::monotonic_ms;
 use super::busy_script_error;
 use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
-use crate::dispatch::maintenance::memory::command_may_allocate;
+use crate::dispatch::memory::server::command_may_allocate;
 use crate::server::Server;
-use crate::server::command::{Command, CommandError, CommandResult, Flags, Run, Stop, WaitReason};
+use crate::server::command::{Command, CommandError, CommandResult, Flags, Run, WaitReason};
 
 /// No turn is reserved further ahead. Clients that time out and reconnect would otherwise push the
 /// turns of all others back without a limit.
@@ -68,8 +68,8 @@ pub(in crate::dispatch) struct ScriptState {
     pub has_written: bool,
 }
 
-/// Charges the rate for a command of a script, which never waits, and checks the quota. A refusal
-/// never leaves a part of the script's writes behind.
+/// Charges the rate for a command of a script, which never waits, and checks the quota. As at
+/// `maxmemory`, a script that has written may finish.
 #[cold]
 pub(in crate::dispatch) fn check_in_script(
     call: &mut Call<'_>,
@@ -94,15 +94,7 @@ pub(in crate::dispatch) fn check_in_script(
         limits.script_db = Some(db);
         executor.is_database_full(db)
     };
-    if !is_full || allows_oom {
-        Ok(())
-    } else if !has_written {
-        Err(refuse(server, db))
-    } else if executor.is_database_overdrawn(db) && executor.effects.undo.is_active() {
-        Err(Stop::reject(refuse(server, db)).into())
-    } else {
-        Ok(())
-    }
+    if is_full && !allows_oom && !has_written { Err(refuse(server, db)) } else { Ok(()) }
 }
 
 /// Returns `true` if a command counts towards the rate. Every connection starts in database 0, so

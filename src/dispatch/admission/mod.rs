@@ -5,21 +5,24 @@ pub(super) mod background;
 pub(super) mod database_limits;
 pub(super) mod redirect;
 
+use std::sync::atomic::Ordering;
+
 use bitflags::bitflags;
 use tsubame_acl::DenialContext;
 use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_base::shared_bytes::LONG_BYTES;
 use tsubame_consensus::Admission;
 
 use super::call::{Call, effective_flags};
 use super::executor::Executor;
 use super::locking::routing;
-use super::maintenance::memory;
+use super::memory::server::may_allocate;
 use super::shared_edit::{IN_TRANSACTION, SharedCall};
 use crate::server::command::{
-    Command, CommandError, CommandResult, CommandTable, Flags, Run, WaitReason, WhileBusy,
+    Command, CommandError, CommandResult, CommandTable, Flags, Group, Run, WaitReason, WhileBusy,
 };
-use crate::server::{PauseKind, PausePurpose, RejectReason, Server};
+use crate::server::{CHECKED_VALUE_BYTES_MIN, PauseKind, PausePurpose, RejectReason, Server};
 use crate::session::ClientFlags;
 
 const MAY_WRITE: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
@@ -40,7 +43,8 @@ bitflags! {
         const PERSISTENCE = 1 << 5;
         const BUSY_SCRIPT = 1 << 6;
         const PAUSE = 1 << 7;
-        /// `MONITOR` or `import-mode` is in use. Only the general path implements them.
+        /// `MONITOR` or `import-mode` is in use, or the unsent replies exceed their budget. Only the
+        /// general path implements that.
         const GENERAL_PATH = 1 << 8;
         /// The queue of a search index is full, or a query needs to see documents before they change.
         const INDEXING = 1 << 9;
@@ -71,7 +75,9 @@ impl Restrictions {
     fn of_server(server: &Server, now_ms: u64) -> Self {
         let when = |is_set, flag| if is_set { flag } else { Self::empty() };
         let is_replica = server.replication.is_replica();
-        let is_special = !server.messaging.monitors.is_empty() || server.config.import_mode.get();
+        let is_special = !server.messaging.monitors.is_empty()
+            || server.config.import_mode.get()
+            || server.is_over_reply_budget();
         when(server.has_snapshot_backpressure(), Self::SNAPSHOT)
             | when(server.search.has_backpressure(), Self::INDEXING)
             | when(server.engine.store.document_readers.has_any(), Self::INDEXING)
@@ -114,7 +120,10 @@ pub(super) fn admit(call: &mut Call<'_>) -> Result<Option<u16>, CommandError> {
     check_lease(call)?;
     check_client_mode(call)?;
     if call.server().config.database_limits.is_set() {
+        check_value_sizes(call)?;
         database_limits::check(call)?;
+    } else if call.server().config.maxmemory.get() != 0 {
+        check_value_sizes(call)?;
     }
     let restrictions = Restrictions::of(call.executor);
     if !restrictions.is_empty() {
@@ -205,6 +214,17 @@ fn check_client_mode(call: &Call<'_>) -> CommandResult {
     Ok(())
 }
 
+/// Refuses an argument that can never fit, before it makes the server evict all other keys.
+fn check_value_sizes(call: &Call<'_>) -> CommandResult {
+    let longest = call.args.iter().map(<[u8]>::len).max().unwrap_or(0);
+    // The payload of `RESTORE` can be larger than its compressed value.
+    let is_stored = || call.command.spec.group != Group::Generic && may_allocate(call);
+    if longest >= CHECKED_VALUE_BYTES_MIN && is_stored() {
+        call.server().check_value_fits(call.client.next_db(), longest, true)?;
+    }
+    Ok(())
+}
+
 /// Checks the conditions that reject a command.
 fn check_refusals(call: &mut Call<'_>, restrictions: Restrictions) -> CommandResult {
     let server = &call.executor.server.clone();
@@ -217,7 +237,7 @@ fn check_refusals(call: &mut Call<'_>, restrictions: Restrictions) -> CommandRes
     if restrictions.contains(Restrictions::PERSISTENCE) {
         check_persistence(call)?;
     }
-    if call.executor.eviction.pressure.refuses_writes() && memory::may_allocate(call) {
+    if call.executor.eviction.pressure.refuses_writes() && may_allocate(call) {
         // A key may have become eligible since the census.
         call.executor.check_oom();
     }
@@ -242,8 +262,11 @@ fn check_delays(call: &mut Call<'_>, restrictions: Restrictions) -> CommandResul
     if restrictions.contains(Restrictions::PAUSE) && is_paused(call) {
         return Err(WaitReason::Pause.into());
     }
-    let waits_for_memory =
-        call.executor.eviction.pressure.delays_writes() && memory::may_allocate(call);
+    let has_backlog = || call.client.info.output_bytes.load(Ordering::Relaxed) >= LONG_BYTES as u64;
+    if call.server().is_over_reply_budget() && (call.client.awaits_reply_budget || has_backlog()) {
+        return Err(WaitReason::Output.into());
+    }
+    let waits_for_memory = call.executor.eviction.pressure.delays_writes() && may_allocate(call);
     call.executor.eviction.has_parked_clients |= waits_for_memory;
     if waits_for_memory && restrictions.contains(Restrictions::BUSY_SCRIPT) {
         // The busy script may hold the keys that have to be evicted.

@@ -8,22 +8,24 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tsubame_base::shard::ShardSet;
+use tsubame_base::sys::kind;
+use tsubame_base::sys::temporary::Kind;
 use tsubame_storage::keyspace::{
     DemotionScan, EvictionOrder, Key, Promotion, ShardData, WriteBatch,
 };
 
 use crate::dispatch::executor::Executor;
+use crate::dispatch::memory::cycle::Cycle;
 use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
+use crate::memory_policy::{
+    Relief, Shortfall, TierUsage, Usage, demotion_limit_bytes, demotion_target_bytes, slack,
+};
 use crate::server::tiering::{
-    Demoter, DeviceStatus, Pressure, Revolution, Tiering, WriteJob, WriteOrigin, memory_budget,
+    Demoter, DeviceStatus, Pressure, Revolution, Tiering, WriteJob, WriteOrigin,
 };
 
-/// Demotion leaves 1/N of the budget for its write buffers and the fragmentation that it causes.
-const RESERVE_DIVISOR: u64 = 8;
-
-/// Demotion starts at 1/N of the budget below its limit. The same fraction limits the values
-/// that wait for their writes, within [`PENDING_BYTES`].
-const HEADROOM_DIVISOR: u64 = 16;
+/// The values that wait for their writes take at most the distance between the target and the limit of
+/// demotion, within these bounds.
 const PENDING_BYTES: (u64, u64) = (512 << 10, 16 << 20);
 
 /// The scan is exhausted if a revolution finds less than 1/N of `maxmemory` to demote.
@@ -40,20 +42,7 @@ const URGENT_BUDGET_US: u64 = 500;
 const CRON_BUDGET_US: u64 = 1000;
 
 /// How often the memory accounting is corrected while data is loaded or replayed.
-const CORRECTION_AGE_MS: u64 = 2;
-
-/// What demotion can do about the memory in use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DemotionOutlook {
-    /// It keeps up, or will catch up. `has_more` means that the scan can continue at once.
-    Sufficient {
-        used_bytes: u64,
-        /// Writers wait if the memory in use is well above this.
-        limit_bytes: u64,
-        has_more: bool,
-    },
-    Exhausted,
-}
+const REPLAY_CORRECTION_MS: u64 = 2;
 
 /// The parameters of one call of [`Executor::scan_for_demotion`].
 #[derive(Debug, Clone, Copy)]
@@ -66,44 +55,58 @@ struct ScanRequest {
 }
 
 impl Executor {
-    /// Demotes values if the memory in use is close to `max`. No latch may be held.
-    pub(super) fn demote_if_needed(&mut self, tiering: &Tiering, max: u64) -> DemotionOutlook {
-        self.publish_memory();
-        let limit = demotion_limit_bytes(max);
+    /// Calls `used`, and adds the state of tiered storage to its result.
+    #[inline]
+    pub(in crate::dispatch) fn with_tier_usage(
+        &self,
+        used: impl FnOnce() -> u64,
+    ) -> (u64, Option<TierUsage>) {
+        let (server, Some(tiering)) = (&self.server, &self.server.tiering) else {
+            return (used(), None);
+        };
         // Read first: a write that ends between the two reads must not look like growth.
-        let mut pending_bytes = tiering.pending_bytes.get();
-        let (mut used_bytes, mut has_more) = (self.server.memory_above(0), false);
-        if used_bytes <= demotion_target_bytes(max) {
-            if tiering.pressure() != Pressure::None {
-                tiering.set_pressure(Pressure::None);
-            }
-        } else if !tiering.is_exhausted(used_bytes)
-            && (used_bytes > limit || used_bytes > demotion_target_bytes(max) + pending_bytes)
-        {
-            // Going further than the target keeps the writes large.
-            let goal_bytes = demotion_target_bytes(max) - (WriteBatch::BYTES as u64).min(max / 64);
-            let budget_us = if used_bytes > limit { URGENT_BUDGET_US } else { TASK_SLICE_US };
-            let request = ScanRequest { max, used_bytes, goal_bytes, budget_us };
-            has_more = self.scan_for_demotion(tiering, request);
-            pending_bytes = tiering.pending_bytes.get();
-            used_bytes = self.server.memory_above(0);
+        let (demoting_before, used) = (tiering.pending_bytes.get(), used());
+        let is_exhausted = tiering.is_exhausted(used);
+        let buffers = || {
+            let fetched_bytes = tiering.tier.stats.fetched_bytes.get();
+            let temporary = kind::Replies::bytes() + kind::Requests::bytes();
+            server.clients.memory().saturating_sub(temporary)
+                + server.log_memory().backlog
+                + fetched_bytes
+        };
+        let usage = TierUsage {
+            demoting: demoting_before.max(tiering.pending_bytes.get()),
+            buffers: if is_exhausted { buffers() } else { 0 },
+            is_exhausted,
+            exceeds_fill_level: tiering.exceeds_fill_level(),
+        };
+        (used, Some(usage))
+    }
+
+    /// Advances the scan for one time slice.
+    pub(in crate::dispatch) fn demote_step(&mut self, cycle: &Cycle<'_>) -> Relief {
+        let (server, max, used_bytes) = (self.server.clone(), cycle.limit.soft, cycle.usage.used);
+        // Going further than the target keeps the writes large.
+        let goal_bytes = demotion_target_bytes(max) - (WriteBatch::BYTES as u64).min(slack(max));
+        let is_urgent = used_bytes > demotion_limit_bytes(max);
+        let budget_us = if is_urgent { URGENT_BUDGET_US } else { TASK_SLICE_US };
+        let request = ScanRequest { max, used_bytes, goal_bytes, budget_us };
+        let has_more = server.tiering.iter().any(|it| self.scan_for_demotion(it, request));
+        Err(if has_more { Shortfall::OutOfTime } else { Shortfall::Exhausted })
+    }
+
+    /// Decides whether reads keep the values that they load, and ends a scan that is not needed.
+    pub(in crate::dispatch) fn update_promotion(&mut self, max: u64, usage: &Usage) {
+        let (Some(tiering), Some(tier)) = (&self.server.tiering, usage.tier) else { return };
+        let (target, limit) = (demotion_target_bytes(max), demotion_limit_bytes(max));
+        if usage.used <= target && tiering.pressure() != Pressure::None {
+            tiering.set_pressure(Pressure::None);
         }
-        let is_exhausted = tiering.is_exhausted(used_bytes);
-        self.effects.cold_values.promotion = match used_bytes {
-            _ if is_exhausted || used_bytes > limit => Promotion::Never,
-            _ if used_bytes > limit - 2 * (memory_budget(max) / HEADROOM_DIVISOR) => {
-                Promotion::OnSecondRead
-            }
+        self.effects.cold_values.promotion = match usage.used {
+            used if used > limit || tier.is_exhausted && used > target => Promotion::Never,
+            used if used + (limit - target) > target => Promotion::OnSecondRead,
             _ => Promotion::Always,
         };
-        let is_covered = used_bytes <= max + pending_bytes.max(tiering.pending_bytes.get());
-        if is_exhausted && !is_covered {
-            DemotionOutlook::Exhausted
-        } else {
-            // Data that cannot be demoted may use the reserve.
-            let limit_bytes = if is_exhausted { max } else { limit };
-            DemotionOutlook::Sufficient { used_bytes, limit_bytes, has_more }
-        }
     }
 
     /// Continues an exhausted scan slowly, because a value can become eligible without any growth
@@ -129,15 +132,14 @@ impl Executor {
     /// Returns `true` if a task that loads or replays data must wait for demotion.
     pub(in crate::dispatch) fn must_wait_for_demotion(&mut self) -> bool {
         // Such tasks free buffers of other threads, which hides their growth until a correction.
-        self.server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
-        match self.server.config.maxmemory.get() {
-            0 => self.evict_if_needed(),
-            max if self.demote_instead_of_evicting(max) => {
-                return self.eviction.pressure.delays_writes();
-            }
-            max => self.compact_and_evict(max),
-        }
-        false
+        self.server.memory.accounting.correct_if_older(REPLAY_CORRECTION_MS);
+        self.evict_if_needed();
+        // Such a task must not wait for eviction, which may be waiting for the task.
+        let can_demote = |it: &Tiering| {
+            it.pending_bytes.get() > 0 || !it.is_exhausted(self.server.memory_above(0))
+        };
+        self.eviction.pressure.delays_writes()
+            && self.server.tiering.as_ref().is_some_and(can_demote)
     }
 
     /// Advances the scan for the old chunks of time series.
@@ -176,8 +178,8 @@ impl Executor {
             demoter.revolution = Revolution { start_bytes: used_bytes, ..Revolution::default() };
             tiering.set_pressure(Pressure::Scanning);
         }
-        let pending_max =
-            (memory_budget(max) / HEADROOM_DIVISOR).clamp(PENDING_BYTES.0, PENDING_BYTES.1);
+        let headroom = demotion_limit_bytes(max) - demotion_target_bytes(max);
+        let pending_max = headroom.clamp(PENDING_BYTES.0, PENDING_BYTES.1);
         let (start, shard_count) = (self.ticks(), self.store().shards.count());
         let has_more = loop {
             let pending_bytes = tiering.pending_bytes.get();
@@ -297,17 +299,6 @@ impl Executor {
         }
         TaskProgress::Done
     }
-}
-
-/// Returns the memory in use above which values are demoted.
-pub fn demotion_target_bytes(max: u64) -> u64 {
-    demotion_limit_bytes(max) - memory_budget(max) / HEADROOM_DIVISOR
-}
-
-/// Returns the memory in use above which demotion is urgent.
-pub(super) fn demotion_limit_bytes(max: u64) -> u64 {
-    let budget = memory_budget(max);
-    budget - budget / RESERVE_DIVISOR
 }
 
 /// Starts the next revolution. Returns `true` if the finished one has exhausted the scan.

@@ -2,15 +2,14 @@
 //! for little memory, and it keeps the device at its fill level.
 
 use tsubame_base::sys::lazy_free::FreeSequence;
-use tsubame_storage::keyspace::{ColdBytes, Entry, Obj};
+use tsubame_storage::keyspace::{ColdBytes, DbFilter, Entry, EvictionScope, Obj};
 use tsubame_types::node_tiering::TieredNodes;
 use tsubame_types::snapshot::IncrementalSnapshot;
 
-use super::demotion::DemotionOutlook;
-use crate::dispatch::BackgroundWriter;
 use crate::dispatch::executor::Executor;
-use crate::dispatch::maintenance::memory::{SLACK_DIVISOR, Sampler, budget_us};
-use crate::dispatch::maintenance::pressure::{MemoryPressure, Relief, Shortfall};
+use crate::dispatch::memory::cycle::Cycle;
+use crate::dispatch::memory::eviction::Sampler;
+use crate::memory_policy::{Evicts, Limit, Relief, Shortfall};
 use crate::server::tiering::{DeviceStatus, Tiering};
 
 /// Eviction for the fill level gives up after this many attempts that find only resident values.
@@ -27,45 +26,12 @@ const DISPLACED_DIVISOR: u64 = 256;
 const IN_USE_DIVISOR: u64 = 32;
 
 impl Executor {
-    /// Returns `true` if demotion keeps the memory within `max`, and has set the pressure.
-    #[inline]
-    pub(in crate::dispatch) fn demote_instead_of_evicting(&mut self, max: u64) -> bool {
-        // Demotion changes no data, so it also runs on a replica, during a pause and while loading.
-        if let Some(server) = self.store().is_tiered().then(|| self.server.clone())
-            && let Some(tiering) = &server.tiering
-            && self.is_in_batch()
-            && !self.is_nested()
-            && let DemotionOutlook::Sufficient { used_bytes, limit_bytes, has_more } =
-                self.demote_if_needed(tiering, max)
-        {
-            self.eviction.reset();
-            let mut relief = match has_more {
-                true => Err(Shortfall::OutOfTime),
-                false if used_bytes > limit_bytes => Err(Shortfall::Waiting),
-                false => Ok(()),
-            };
-            if tiering.exceeds_fill_level() {
-                match self.evict_for_fill_level(tiering) {
-                    Err(Shortfall::OutOfTime) => relief = Err(Shortfall::OutOfTime),
-                    Err(Shortfall::Exhausted) => tiering.discard_fill_level(),
-                    Ok(()) | Err(Shortfall::Waiting) => {}
-                }
-            }
-            let has_slack = used_bytes <= limit_bytes + max / SLACK_DIVISOR;
-            self.eviction.pressure = MemoryPressure::new(relief, has_slack);
-            server.memory.over_limit_timer.update(used_bytes > max, self.now_ms);
-            return true;
-        }
-        false
-    }
-
     /// Returns whether an import has room, or `None` if demotion cannot make any.
     pub(in crate::dispatch) fn demote_for_import(&mut self) -> Option<bool> {
         let server = self.server.clone();
         let tiering = server.tiering.as_ref().filter(|it| it.status() == DeviceStatus::Ok)?;
         let maxmemory = server.config.maxmemory.get();
-        self.demote_if_needed(tiering, maxmemory);
-        let used_bytes = server.memory_above(0);
+        let used_bytes = self.enforce(None, Limit::soft(maxmemory)).1.used;
         (!tiering.is_exhausted(used_bytes)).then_some(used_bytes <= maxmemory)
     }
 
@@ -78,15 +44,6 @@ impl Executor {
     /// Returns `true` if eviction must wait for the `tier` thread.
     pub(in crate::dispatch) fn waits_for_device(&self) -> bool {
         self.server.tiering.as_ref().is_some_and(Tiering::pauses_eviction)
-    }
-
-    /// Returns the memory for which no key is evicted: that of clients, of the replication backlog,
-    /// and of records that have been read and not used. A cold key frees so little that a few large
-    /// replies would evict all of them.
-    pub(in crate::dispatch) fn tiered_buffer_bytes(&self) -> u64 {
-        let Some(tiering) = &self.server.tiering else { return 0 };
-        let backlog = self.server.log_memory().backlog;
-        self.server.clients.memory() + backlog + tiering.tier.stats.fetched_bytes.get()
     }
 
     /// Accounts for the records of an evicted entry, whose value had `bytes` in memory.
@@ -102,38 +59,30 @@ impl Executor {
         tiering.record_eviction((entry.size() + bytes) as u64, record_bytes as u64);
     }
 
-    /// Evicts keys that take space on the device, until it is at its fill level. If that is not
-    /// possible, the device fills up further.
-    #[cold]
-    fn evict_for_fill_level(&mut self, tiering: &Tiering) -> Relief {
-        let server = self.server.clone();
-        let (store, frees) = (&server.engine.store, &server.memory.accounting.frees);
-        let free_sequence = frees.sequence();
-        let is_forbidden = self.ignores_maxmemory()
-            || !self.may_write(BackgroundWriter::Eviction)
+    /// Tries to evict a key that takes space on the device. If that is not possible, the device fills up
+    /// further.
+    pub(in crate::dispatch) fn evict_for_fill_level(&mut self, cycle: &mut Cycle<'_>) -> Relief {
+        let (server, free_sequence) = (self.server.clone(), cycle.free_sequence);
+        let store = &server.engine.store;
+        let is_forbidden = cycle.limit.evicts != Evicts::Any
             // The measurement may include records that are about to be released.
-            || frees.any_since(free_sequence)
+            || cycle.is_first_run && server.memory.accounting.frees.any_since(free_sequence)
             || store.pending_deletion.has_any()
             || store.importing.has_any();
-        if is_forbidden || !self.may_evict() {
-            return Err(Shortfall::Exhausted);
-        }
-        self.with_sampler(None, |executor, sampler, start| {
-            let budget_us = budget_us(server.config.maxmemory_eviction_tenacity.get());
-            let mut empty_attempts = 0;
+        let mut relief = Err(Shortfall::Exhausted);
+        if !is_forbidden {
+            let sampler = self.take_sampler(cycle, EvictionScope::new(store, DbFilter::All));
             sampler.needs_records = true;
-            while tiering.exceeds_fill_level() {
-                executor.refresh_census(sampler)?;
-                let has_evicted = executor.evict_sampled(sampler, free_sequence)?;
-                empty_attempts = if has_evicted { 0 } else { empty_attempts + 1 };
-                if empty_attempts == RESIDENT_ATTEMPTS_MAX {
-                    return Err(Shortfall::Exhausted);
-                } else if executor.micros(executor.ticks().wrapping_sub(start)) > budget_us {
-                    return Err(Shortfall::OutOfTime);
-                }
+            if sampler.empty_attempts < RESIDENT_ATTEMPTS_MAX {
+                relief = self
+                    .refresh_census(sampler)
+                    .and_then(|()| self.evict_sampled(sampler, free_sequence));
             }
-            Ok(())
-        })
+        }
+        if relief == Err(Shortfall::Exhausted) {
+            server.tiering.iter().for_each(Tiering::discard_fill_level);
+        }
+        relief
     }
 
     /// Evicts a value that cannot move to tiered storage, if that loses less data than to free

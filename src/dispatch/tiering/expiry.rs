@@ -7,10 +7,10 @@ use tsubame_base::sys::monotonic_ms;
 use tsubame_storage::keyspace::{ColdExpiries, Key};
 
 use super::cold_values::read_requested;
-use super::demotion::{demotion_limit_bytes, demotion_target_bytes};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::task::{TASK_SLICE_US, Task, TaskProgress};
 use crate::dispatch::transaction::offload::{Pool, spawn_on_pool};
+use crate::memory_policy::{demotion_limit_bytes, demotion_target_bytes};
 use crate::server::command::Stop;
 use crate::server::tiering::Tiering;
 

@@ -28,5 +28,4 @@ pub(super) use cold_values::{
     NestedReads, is_needed, is_overdrawn, load, prepare_command, read_on_worker, read_suspended,
     request,
 };
-pub use demotion::demotion_target_bytes;
 pub(super) use expiry::expire_cold_keys;

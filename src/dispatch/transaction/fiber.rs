@@ -12,7 +12,7 @@ use std::ptr::NonNull;
 
 use corosensei::stack::{DefaultStack, Stack};
 use corosensei::{Coroutine, CoroutineResult, Yielder};
-use tsubame_base::sys::{TemporaryMemory, fault_injection, os, temporary};
+use tsubame_base::sys::{TemporaryMemory, fault_injection, kind, os, temporary};
 use tsubame_storage::keyspace::CountChanges;
 
 use crate::dispatch::executor::Executor;
@@ -87,7 +87,7 @@ pub struct Fiber<T> {
     coroutine: Coroutine<TimeSlice, Suspension, (Box<Executor>, T)>,
     /// Memory that the transaction has allocated. It may be freed again, so it counts towards
     /// `maxmemory` only when the transaction ends.
-    allocated: TemporaryMemory,
+    allocated: TemporaryMemory<kind::Commands>,
 }
 
 /// Unused fiber stacks.

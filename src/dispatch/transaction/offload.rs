@@ -11,7 +11,7 @@ use std::sync::mpsc::{TryRecvError, channel};
 use std::sync::{Arc, OnceLock};
 
 use tsubame_base::protocol::Reply;
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_storage::keyspace::{Key, Keyspace};
 use tsubame_storage::stats::WorkerStats;
 
@@ -151,7 +151,7 @@ pub(in crate::dispatch) fn run_on_pool<R: Send>(
     let (sender, results) = channel();
     // Memory that the job leaves allocated is charged to the transaction when this function
     // returns.
-    let allocated = &TemporaryMemory::default();
+    let allocated = &TemporaryMemory::<kind::Commands>::default();
     reservation.threads.in_place_scope(|scope| {
         scope.spawn(move |_| {
             let scratch = server.memory.accounting.scratch_thread(allocated);
@@ -209,7 +209,7 @@ pub fn spawn_unless_claimed(
         if is_claimed.swap(true, Ordering::Relaxed) {
             return;
         }
-        let allocated = TemporaryMemory::default();
+        let allocated = TemporaryMemory::<kind::Commands>::default();
         let _scratch = server.memory.accounting.scratch_thread(&allocated);
         work(&server);
     };

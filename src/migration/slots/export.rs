@@ -15,7 +15,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{Instant, interval, timeout, timeout_at};
 use tsubame_base::shard::WakeSet;
 use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_config::ClientClass;
 use tsubame_consensus::ConsensusError;
 use tsubame_storage::feed::SavedRecords;
@@ -116,7 +116,7 @@ impl From<PeerError> for ExportError {
 
 /// Runs an export and records its outcome in `job`.
 pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMigration>) {
-    let _allowance = TemporaryMemory::new(ALLOWANCE_BYTES);
+    let _allowance = TemporaryMemory::<kind::Migrations>::new(ALLOWANCE_BYTES);
     let mut export = Export {
         server: server.clone(),
         job: job.clone(),
@@ -201,7 +201,7 @@ struct Export {
 struct Changes {
     filter: SlotFilter,
     bytes: Vec<u8>,
-    temporary: TemporaryMemory,
+    temporary: TemporaryMemory<kind::Migrations>,
 }
 
 impl Changes {
@@ -238,7 +238,7 @@ struct OutboxChunk {
     bytes: Vec<u8>,
     /// A keepalive, which does not count as unsent data.
     is_ack: bool,
-    _temporary: TemporaryMemory,
+    _temporary: TemporaryMemory<kind::Migrations>,
 }
 
 /// A bounded queue of commands for the target, which applies backpressure.

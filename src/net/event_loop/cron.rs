@@ -43,8 +43,6 @@ impl EventLoop {
         if self.executor.server.debug.cron_paused.load(Ordering::Relaxed) {
             return;
         }
-        // There is no wake-up when a pause times out.
-        self.retry_all();
         let is_new_second = is_due(self.next_second_ms, now);
         let second_ms = (now + 1000).saturating_sub(self.next_second_ms);
         if is_new_second {
@@ -53,7 +51,10 @@ impl EventLoop {
             self.close_uncommitted();
             self.conns.shrink_if_sparse();
         }
+        self.executor.server.check_reply_budget();
         self.clients_cron(hz as usize);
+        // There is no wake-up when a pause times out.
+        self.retry_all();
         if self.executor.worker_id == 0 {
             if is_new_second || self.executor.server.config.maxmemory.get() != 0 {
                 self.executor.server.correct_accounting();
@@ -167,6 +168,10 @@ impl EventLoop {
             conn.update_memory_usage(&self.executor.server.clients);
             if conn.pending_bytes() > 0 && conn.is_over_limits(&self.executor) {
                 self.close(token);
+            } else if conn.pending_bytes() > 0 {
+                self.close_if_stalled(token);
+            } else if conn.has_abandoned_wait(self.executor.now_ms) {
+                self.close(token);
             }
             remaining -= 1;
             if remaining == 0 {
@@ -174,6 +179,36 @@ impl EventLoop {
             }
         }
         self.evict_clients();
+    }
+
+    /// Closes a client that has stopped reading, if the unsent replies exceed their budget and it has one
+    /// of the largest backlogs.
+    fn close_if_stalled(&mut self, token: usize) {
+        let (server, conn) = (self.executor.server.clone(), &mut self.conns[token]);
+        let is_large = |bytes: usize| {
+            let backlogs = server.clients.list().into_iter();
+            backlogs
+                .map(|it| it.output_bytes.load(Ordering::Relaxed))
+                .all(|it| it / 2 <= bytes as u64)
+        };
+        if conn.is_stalled(self.executor.now_ms)
+            && server.is_over_reply_budget()
+            && is_large(conn.pending_bytes())
+        {
+            self.executor.stats.client_output_buffer_limit_disconnections.add(1);
+            tracing::warn!(
+                "Closing client id={} addr={}, which has stopped reading {} bytes of replies: the \
+                 unsent replies of all clients exceed {} bytes",
+                conn.client.id,
+                conn.client.info.addr,
+                conn.pending_bytes(),
+                server.reply_budget()
+            );
+            self.close(token);
+            server.check_reply_budget();
+        } else if conn.can_send_more || conn.is_ready_to_close() {
+            self.sending.push(token);
+        }
     }
 
     /// Closes the clients that have been idle for longer than `timeout`.

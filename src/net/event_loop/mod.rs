@@ -36,8 +36,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mio::{Poll, Token};
-use tsubame_base::sys::TemporaryMemory;
 use tsubame_base::sys::os::{self, Readiness};
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_storage::keyspace::WatchFlag;
 use tsubame_transport::socket::Listener;
 
@@ -132,7 +132,7 @@ pub struct EventLoop {
     received: Vec<Received>,
     outcomes: Vec<ConnOutcome>,
     /// Accounts for the unused capacity of the event loop's own buffers.
-    spare_capacity: TemporaryMemory,
+    spare_capacity: TemporaryMemory<kind::Buffers>,
 }
 
 /// The result of one read from a connection.
@@ -405,6 +405,7 @@ impl EventLoop {
                     ConnState::Waiting(WaitReason::Blocked | WaitReason::Pause) => {
                         self.check_waiting_conn(token)
                     }
+                    ConnState::Waiting(WaitReason::Output) => self.waiting_with_input.push(token),
                     _ => {}
                 }
             }
@@ -420,6 +421,12 @@ impl EventLoop {
         }
         if conn.can_send_more {
             self.sending.push(token);
+        }
+        if self.executor.server.is_over_reply_budget() {
+            if conn.pending_bytes() == 0 && !conn.client.awaits_reply_budget {
+                self.resume(token, WaitReason::Output);
+            }
+            self.executor.server.check_reply_budget();
         }
         true
     }
@@ -512,8 +519,12 @@ impl EventLoop {
     }
 
     fn retry_parked(&mut self) {
-        for token in std::mem::take(&mut self.parked) {
-            for reason in [WaitReason::Latch, WaitReason::Completion, WaitReason::Backpressure] {
+        let mut parked = std::mem::take(&mut self.parked);
+        // Otherwise one long pipeline could take all the room that the reply budget gets.
+        parked.sort_by_key(|token| self.conns.get(*token).map_or(0, |conn| conn.output_turn.1));
+        for token in parked {
+            use WaitReason::{Backpressure, Completion, Latch, Output};
+            for reason in [Latch, Completion, Backpressure, Output] {
                 self.resume(token, reason);
             }
         }
@@ -615,7 +626,9 @@ impl EventLoop {
             || has_buffered_input && conn.client.cold_reads.is_some();
         if conn.readable && !is_retrying {
             let result = if has_buffered_input {
-                conn.read_into_query_buffer()
+                let result = conn.read_into_query_buffer();
+                conn.exempt_input(0);
+                result
             } else {
                 self.round.receive(conn)
             };
@@ -682,6 +695,9 @@ impl EventLoop {
             return self.close(token);
         }
         conn.update_memory_usage(&self.executor.server.clients);
+        if conn.exempt_input(0) {
+            self.executor.publish_memory();
+        }
         if !drained && conn.is_over_limits(&self.executor) {
             return self.close(token);
         }
@@ -697,7 +713,9 @@ impl EventLoop {
             conn.client.cold_reads = None;
         } else if matches!(
             outcome.stopped,
-            Some(WaitReason::Lock | WaitReason::Backpressure | WaitReason::Rate)
+            Some(
+                WaitReason::Lock | WaitReason::Backpressure | WaitReason::Output | WaitReason::Rate
+            )
         ) {
             self.executor.release_records(&mut conn.client);
         }
@@ -708,8 +726,10 @@ impl EventLoop {
             return;
         };
         conn.state = ConnState::Waiting(reason);
-        conn.has_backpressure =
-            matches!(reason, WaitReason::Backpressure | WaitReason::Fence | WaitReason::Rate);
+        conn.has_backpressure = matches!(
+            reason,
+            WaitReason::Backpressure | WaitReason::Output | WaitReason::Fence | WaitReason::Rate
+        );
         if matches!(reason, WaitReason::Pause | WaitReason::Completion) {
             // Other clients see it as blocked.
             conn.client.set_flag(ClientFlags::POSTPONED, true);
@@ -723,6 +743,13 @@ impl EventLoop {
         match reason {
             WaitReason::Latch | WaitReason::Completion | WaitReason::Backpressure => {
                 self.parked.push(token);
+            }
+            WaitReason::Output => {
+                if conn.output_turn.0 != conn.client.commands {
+                    conn.output_turn = (conn.client.commands, self.executor.ticks());
+                }
+                self.parked.push(token);
+                self.waiting_with_input.push(token);
             }
             WaitReason::Lock | WaitReason::Durability => {}
             WaitReason::Rate => self.wait_for_turn(token),

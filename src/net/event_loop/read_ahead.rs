@@ -2,8 +2,14 @@
 //!
 //! The end of a connection waits behind its unread input. Without reading, a `BLPOP` whose client
 //! has gone would take the next element, which would be lost.
+//!
+//! A client that waits for the reply budget is read too, because many libraries send a whole pipeline
+//! before they read any reply.
 
 use std::io::ErrorKind;
+
+use tsubame_base::sys::kind;
+use tsubame_base::sys::temporary::Kind;
 
 use super::EventLoop;
 use crate::net::conn::ConnState;
@@ -36,7 +42,14 @@ impl EventLoop {
     /// Returns `true` if the connection must be read again.
     fn read_ahead(&mut self, token: usize) -> bool {
         let Some(conn) = self.conns.get_mut(token) else { return false };
+        let waits_for_output = conn.state == ConnState::Waiting(WaitReason::Output);
+        let server = &self.executor.server;
+        let has_room = || {
+            kind::Requests::bytes() < server.reply_budget()
+                && (conn.input_bytes() as i64) < server.config.client_query_buffer_limit.get() / 2
+        };
         match conn.state {
+            _ if waits_for_output && conn.pending_bytes() > 0 && has_room() => {}
             ConnState::Waiting(WaitReason::Blocked) => {}
             // A bulk load must wait for the end of a pause instead of filling the memory.
             ConnState::Waiting(WaitReason::Pause) if conn.is_in_blocking_command => {}
@@ -44,10 +57,13 @@ impl EventLoop {
         }
         match conn.read_ahead(READ_BYTES) {
             Ok(1..) if !conn.is_over_input_limit(&self.executor) => {
+                conn.exempt_input(0);
                 conn.publish_query_buffer_stats();
                 conn.update_memory_usage(&self.executor.server.clients);
                 true
             }
+            // A client that has closed its end may still read.
+            Ok(0) if waits_for_output => false,
             Err(error) if error.kind() == ErrorKind::WouldBlock => false,
             Err(error) if error.kind() == ErrorKind::Interrupted => true,
             _ => {

@@ -17,7 +17,7 @@ mod window;
 
 use tsubame_base::protocol::{Args, ProtocolError, Reply, SharedPart, Span};
 use tsubame_base::shared_bytes::LONG_BYTES;
-use tsubame_base::sys::{CapacityCheck, TemporaryMemory, lazy_free, retained_bytes};
+use tsubame_base::sys::{CapacityCheck, TemporaryMemory, kind, lazy_free, retained_bytes};
 
 use self::transaction::ScriptBuffers;
 pub(super) use self::transaction::TransactionRequest;
@@ -121,7 +121,7 @@ pub(super) struct Round {
     /// The capacity of `out` when it was last reported to the worker's statistics.
     reported_out_capacity: usize,
     /// Accounts for the unused capacity of all buffers.
-    spare_capacity: TemporaryMemory,
+    spare_capacity: TemporaryMemory<kind::Buffers>,
     /// Large strings to be sent between the bytes of `out`, in order.
     shared: Vec<SharedPart>,
     /// The first pipeline whose replies have not been sent.
@@ -324,6 +324,7 @@ impl Round {
                 // in it.
                 let buffer = self.pipelines[request.pipeline as usize].buffer;
                 self.query_buffers[buffer - 1] = request_bytes.into_buffer().unwrap_or_default();
+                conn.exempt_input(self.query_buffers[buffer - 1].capacity());
                 result
             }
         };

@@ -190,6 +190,9 @@ impl ConnReplies<'_> {
         conn.client.info.record_reply_bytes(len);
         let is_connected = self.send(conn).is_ok();
         conn.update_memory_usage(&executor.server.clients);
+        if conn.pending_bytes() > 0 {
+            executor.server.check_reply_budget();
+        }
         is_connected
     }
 
@@ -218,7 +221,7 @@ impl ConnReplies<'_> {
                 slices.clear();
             }
             if is_queued {
-                conn.send_shared(part.bytes.clone())?;
+                conn.send_shared(&part.bytes)?;
             }
             from = part.at;
         }

@@ -164,6 +164,7 @@ impl Round {
         let (_, rest) = self.requests[at..].split_first().filter(|it| it.0.is_multi())?;
         let count = rest.iter().position(|request| {
             request.pipeline != pipeline
+                || request.is_large
                 || !request.command.is_some_and(|it| is_pipelinable(it, request.spans as usize))
         })?;
         (rest[count].pipeline == pipeline && rest[count].is_exec()).then_some(at + count + 2)

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use tsubame_base::protocol::Args;
 use tsubame_consensus::Admission;
 
-use super::{Round, VALUE_PREFETCH_DEPTH};
+use super::{OUT_BYTES_SOFT_MAX, Round, VALUE_PREFETCH_DEPTH};
 use crate::dispatch::{Executor, FastCommand, Restrictions, check_fast_path, run_fast};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
@@ -175,8 +175,10 @@ impl Round {
             let pipeline = &mut self.pipelines[request.pipeline as usize];
             pipeline.reply_start = pipeline.reply_start.min(out.len());
             let Conn { client, usage, .. } = &mut conns[pipeline.token];
-            let ended = run_fast(executor, client, command, &self.args(request), &mut out, start);
-            let Some(end) = ended else {
+            // Large replies are sent, and compared with their budget, before further ones are built.
+            let has_room = index == 0 || out.len() <= OUT_BYTES_SOFT_MAX;
+            let run = || run_fast(executor, client, command, &self.args(request), &mut out, start);
+            let Some(end) = has_room.then(run).flatten() else {
                 self.window.truncate(index);
                 break;
             };

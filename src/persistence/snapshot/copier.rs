@@ -6,9 +6,9 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use tsubame_base::sys::TemporaryMemory;
 use tsubame_base::sys::allocator::thread_balance;
 use tsubame_base::sys::temporary::{ThreadRole, role};
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_cluster::SlotSet;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::{Block, Entry, EntrySink, Obj, Usage, ValueRef, key_slot};
@@ -65,7 +65,7 @@ pub(super) struct SharedState {
     pub(super) large_values: LargeCopies<RdbOutput>,
     pub(super) limit: CopyLimit,
     /// Accounts for the memory that only the snapshot uses.
-    pub(super) temporary: TemporaryMemory,
+    pub(super) temporary: TemporaryMemory<kind::Snapshots>,
 }
 
 impl SharedState {

@@ -250,7 +250,7 @@ pub(crate) fn take_with_permit(
 /// buffers to other threads, which free them.
 struct UntrackedWriter<'a> {
     out: &'a mut dyn Write,
-    scratch: &'a ScratchThread<'a>,
+    scratch: &'a ScratchThread<'a, tsubame_base::sys::kind::Snapshots>,
 }
 
 impl Write for UntrackedWriter<'_> {

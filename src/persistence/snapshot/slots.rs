@@ -12,7 +12,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinHandle;
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_cluster::SLOTS;
 use tsubame_storage::aof::commands::{PartWriter, frame_string, write_entry};
 use tsubame_storage::keyspace::{Block, ColdBytes, Entry, EntrySink, Obj, Store};
@@ -75,7 +75,7 @@ pub struct Chunk {
     cold_nodes: (ColdRun, Box<[u8]>),
     /// Excludes the chunk from `maxmemory`. Evicting a key copies it into a chunk, so eviction
     /// would otherwise free nothing.
-    temporary: TemporaryMemory,
+    temporary: TemporaryMemory<kind::Migrations>,
     /// What it has added to the size of the queue.
     cost: u64,
 }
@@ -336,9 +336,9 @@ struct CommandOutput {
     db: u16,
     queue: Arc<Queue>,
     /// Keeps retained memory and a deleted value from causing eviction.
-    temporary: TemporaryMemory,
+    temporary: TemporaryMemory<kind::Migrations>,
     /// The same for the items that the writer buffers.
-    payload_memory: TemporaryMemory,
+    payload_memory: TemporaryMemory<kind::Migrations>,
 }
 
 impl Output for CommandOutput {

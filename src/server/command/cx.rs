@@ -82,6 +82,19 @@ impl<'a> Cx<'a> {
         self.client.flags.intersects(ClientFlags::REPLAY)
     }
 
+    /// Like [`Server::check_value_fits`], for a string that the command would create. A replay must
+    /// repeat whatever the primary did.
+    #[inline]
+    pub fn check_value_fits(&self, len: usize) -> CommandResult {
+        // A script that has been admitted finishes, however full the server is.
+        let is_script = self.client.flags.intersects(ClientFlags::PROXY);
+        if self.is_replay() {
+            Ok(())
+        } else {
+            self.server.check_value_fits(self.ks.db, len, !is_script)
+        }
+    }
+
     /// Returns `true` if the command runs again for a client that it has blocked.
     pub fn is_for_blocked_client(&self) -> bool {
         self.can_block && self.client.flags.intersects(ClientFlags::PROXY)

@@ -43,6 +43,8 @@ pub enum WaitReason {
     Read,
     /// Memory has to be freed first, or a cluster bus link has to drain.
     Backpressure,
+    /// The unsent replies of all clients exceed their budget.
+    Output,
     /// The database has exceeded its rate. A timer wakes the connection.
     Rate,
     /// The command may publish a message, and other workers may have received a subscription.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tsubame_base::CompactSort;
 use tsubame_base::protocol::OwnedArgs;
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_search::{Aggregation, View};
 
 use super::{Index, Snapshot};
@@ -26,7 +26,7 @@ pub struct Cursor {
     used_at: Instant,
     /// The size of the pipeline. It causes no eviction, because all cursors together have a limit.
     pub bytes: usize,
-    memory: TemporaryMemory,
+    memory: TemporaryMemory<kind::Search>,
 }
 
 /// A command as its coordinator sends it to the shards.

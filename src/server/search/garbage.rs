@@ -1,12 +1,12 @@
 //! The memory of an index that is about to be freed. It does not count towards `maxmemory`, or
 //! eviction would remove further keys because of it.
 
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_search::{SegmentHandle, View};
 
 /// Excludes memory that the preceding fields of its owner free.
 #[derive(Default)]
-pub(super) struct Garbage(pub TemporaryMemory);
+pub(super) struct Garbage(pub TemporaryMemory<kind::Search>);
 
 impl Drop for Garbage {
     fn drop(&mut self) {

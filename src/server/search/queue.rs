@@ -5,7 +5,7 @@ use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_search::{Failure, Name, View};
 use tsubame_storage::keyspace::Store;
 use tsubame_storage::tier::ColdReadError;
@@ -34,7 +34,7 @@ pub(super) struct Queue {
     /// The sum of [`Change::bytes`].
     bytes: usize,
     /// Covers the copies, which are freed soon, and `deleted_bytes`.
-    memory: TemporaryMemory,
+    memory: TemporaryMemory<kind::Search>,
     /// The estimated size of the documents that the changes delete. Otherwise eviction would continue
     /// until the queue has been applied.
     deleted_bytes: usize,
@@ -119,7 +119,11 @@ impl Queue {
 
     /// Moves the changes that are not held back to `out`. `sequence` is that of the last change.
     /// Returns that of the last one moved, and a guard to keep until they are freed.
-    pub(super) fn drain(&mut self, out: &mut Vec<Change>, sequence: u64) -> (u64, TemporaryMemory) {
+    pub(super) fn drain(
+        &mut self,
+        out: &mut Vec<Change>,
+        sequence: u64,
+    ) -> (u64, TemporaryMemory<kind::Search>) {
         if let Some((len, sequence)) = &mut self.group {
             out.extend(self.changes.drain(..take(len)));
             return (*sequence, TemporaryMemory::default());

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_search::{Definition, Name, Selection};
 use tsubame_storage::keyspace::{DocumentReader, Entry, Store};
 use xxhash_rust::xxh3::xxh3_64;
@@ -46,7 +46,7 @@ struct State {
     /// The keys that have changed since the view or are changing, each with its copy if there is one.
     changed: HashMap<Name, Option<Stored>>,
     bytes: usize,
-    memory: TemporaryMemory,
+    memory: TemporaryMemory<kind::Search>,
     /// Only the expected keys are still recorded.
     is_full: bool,
 }

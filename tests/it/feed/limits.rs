@@ -49,14 +49,18 @@ fn feed_of_evicted_keys_neither_empties_its_cache_nor_is_evicted() {
     let client = &mut server.client();
     run(client, "XGROUP CREATE feed g $ MKSTREAM");
     (0..4000).for_each(|n| run(client, &format!("SETRANGE k{n} 10000 x")));
-    wait_until("each eviction has an entry", || {
-        info(client, "stats", "evicted_keys") == stat(client, "appended")
-    });
+    wait_for_delivery(client);
     let [keys, bytes] = ["DBSIZE", "MEMORY USAGE feed SAMPLES 0"]
         .map(|line| call(client, line)[1..].parse::<u64>().expect("a number"));
     assert!(keys > 300 && (1 << 20..2 << 20).contains(&bytes), "{keys} keys, {bytes} bytes");
     assert!(number(client, "trimmed_unread") > 2000);
-    assert!(values(client).iter().all(|value| value.len() == 10001));
+    let (gaps, evictions): (Vec<_>, Vec<_>) =
+        entries(client).into_iter().partition(|it| it.text("event") == "gap");
+    assert!((1..=2).contains(&gaps.len()), "{} gaps", gaps.len());
+    assert!(evictions.iter().all(|entry| entry.text("value").len() == 10001));
+    let markers =
+        number(client, "appended") - info(client, "stats", "evicted_keys").parse::<u64>().unwrap();
+    assert!(markers < 100, "{markers} entries are not evictions");
 }
 
 #[test]
@@ -141,10 +145,43 @@ fn unread_entries_use_free_memory_until_other_keys_need_it() {
     server.restart(&[BACKLOG_OPTIONS, UNCOMPRESSED].concat());
     let client = &mut server.client();
     wait_for_length(client, 400..=400);
-    // Under `noeviction`, these writes would fail if the stream counted.
+    // Under `noeviction`, these writes would fail if the stream stayed.
     (0..480).for_each(|n| run(client, &format!("SETRANGE other{n} 48000 x")));
-    wait_for_length(client, 60..=150);
-    assert!(number(client, "trimmed_unread") >= 250);
+    wait_for_length(client, 60..=200);
+    assert!(number(client, "trimmed_unread") >= 200);
+    assert!(entries(client).iter().any(|entry| entry.describe() == "gap reason=trimmed"));
+}
+
+#[test]
+fn stream_without_a_group_keeps_its_share_of_a_full_cache() {
+    let cache = ["--maxmemory", "16mb", "--maxmemory-policy", "allkeys-lru"];
+    let server = start(&[&cache, UNCOMPRESSED, &["--change-feed", "feed match=k"]].concat());
+    let client = &mut server.client();
+    (0..20).for_each(|_| run(client, "SETRANGE k 10000 x"));
+    (0..600).for_each(|n| run(client, &format!("SETRANGE data{n} 48000 x")));
+    assert_ne!(info(client, "stats", "evicted_keys"), "0");
+    assert!(entries(client).len() >= 20);
+}
+
+#[test]
+fn acknowledged_entries_go_before_a_write_is_refused_or_a_key_is_evicted() {
+    for limit in [
+        ["--maxmemory", "24mb", "--maxmemory-policy", "noeviction"],
+        ["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"],
+        ["--database-limits", "0 maxmemory 24mb", "--maxmemory-policy", "noeviction"],
+    ] {
+        let feed = ["--change-feed", "feed match=k maxbytes=12mb", "--threads", "2"];
+        let server = start(&[&limit[..], UNCOMPRESSED, &feed].concat());
+        let client = &mut server.client();
+        run(client, "XGROUP CREATE feed g $ MKSTREAM");
+        (0..300).for_each(|n| run(client, &format!("SETRANGE data{n} 48000 x")));
+        for _ in 0..400 {
+            run(client, "SETRANGE k 48000 x; XREADGROUP GROUP g c NOACK STREAMS feed >");
+        }
+        wait_for_delivery(client);
+        assert_eq!(call(client, "DBSIZE"), ":302", "{limit:?}");
+        assert_eq!([number(client, "appended"), number(client, "trimmed_unread")], [400, 0]);
+    }
 }
 
 #[test]

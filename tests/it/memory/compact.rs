@@ -1,5 +1,6 @@
 //! Compact entries: shared field names, compressed strings, and `HIMPORT`.
 
+use super::eviction::counted_memory;
 use crate::support::commands::{assert_replies, call, info};
 use crate::support::lock_holder::{self, Holder};
 use crate::support::{COMPACT_ALL, Client, Reply, Server, UNCOMPRESSED, encode, wait_until};
@@ -152,6 +153,54 @@ fn reads_cause_no_eviction() {
         client,
         &[("CONFIG SET maxmemory-policy noeviction", "+OK"), ("SET a 1", "+OK")],
     );
+}
+
+#[test]
+#[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
+fn hot_values_are_compressed_only_to_avoid_a_refused_write() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    let touch = |client: &mut Client| {
+        for_each(client, 400, |n| {
+            ["SETBIT", &format!("b{n}"), "250000", "1"].map(Into::into).into()
+        })
+    };
+    (0..2).for_each(|_| drop(touch(client)));
+    let used = counted_memory(client);
+    assert_eq!(call(client, &format!("CONFIG SET maxmemory {}", used / 94 * 100)), "+OK");
+    for _ in 0..5 {
+        touch(client);
+        // Values that have been taken as samples would be compressed next.
+        assert_eq!(
+            number(client, "compressed_strings") + number(client, "mem_temporary_compaction"),
+            0
+        );
+    }
+    assert_eq!(call(client, &format!("CONFIG SET maxmemory {}", used / 100 * 80)), "+OK");
+    assert!(touch(client).iter().all(|reply| *reply == Reply::Int(1)));
+    assert!((50..300).contains(&number(client, "compressed_strings")));
+}
+
+#[test]
+fn nodes_that_are_read_repeatedly_are_expanded() {
+    let reads = ["LREM k 1 missing", "LPOS k missing", "LRANGE k 0 -1", "XRANGE k - +"];
+    for read in reads {
+        let server = start(&["--threads", "1"]);
+        let client = &mut server.client();
+        let add = if read.starts_with('X') { "XADD k * job" } else { "RPUSH k" };
+        for_each(client, 3000, |n| add.split(' ').map(Into::into).chain([record(n)]).collect());
+        assert_eq!(call(client, "CONFIG SET maxmemory 1"), "+OK");
+        wait_until("nodes are compressed", || number(client, "compressed_nodes") > 120);
+        assert_replies(client, &[("CONFIG SET maxmemory 0", "+OK"), ("DEBUG PAUSE-CRON 1", "+OK")]);
+        let (nodes, first) = (number(client, "compressed_nodes"), call(client, read));
+        assert!(number(client, "compressed_nodes") >= nodes, "one {read} expands nothing");
+        (0..8).for_each(|_| assert_eq!(call(client, read), first));
+        // A stream also has a cache of nodes.
+        assert!(
+            number(client, "compressed_nodes") <= if add == "RPUSH k" { 0 } else { 64 },
+            "{read}"
+        );
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::eviction::{MB, counted_memory, key_names, pipeline, set_maxmemory, start};
+use super::eviction::{MB, add_idle, counted_memory, key_names, pipeline, set_maxmemory, start};
 use super::fits_again::{Mixture, run_all};
 use crate::support::commands::{self, assert_replies, call, info};
 use crate::support::lock_holder::{Form, Holder, allow_time_for};
@@ -174,28 +174,39 @@ fn full_database_refuses_only_its_own_growth() {
     assert!(stat(other, 1, "rejected_commands") > 1000);
 }
 
-/// A rate limiter with a sliding window has such a script.
+/// Job queues finish a job with such a script.
 #[test]
-fn script_that_deletes_first_is_refused_as_a_whole() {
-    const GROW: &str = "redis.call('lpop', 'tokens') redis.call('set', KEYS[1], ('v'):rep(5000))";
-    let server = start("2", "noeviction", &["--database-limits", "1 maxmemory 1mb"]);
+fn queue_far_above_its_quota_drains() {
+    const FINISH: &str = "redis.call('del', KEYS[1]) return redis.call('rpush', 'done', KEYS[1])";
+    let server = start("2", "noeviction", &["--database-limits", "1 evict none"]);
     let client = &mut connect(&server, 1);
-    let under_barrier = format!("{GROW} redis.call('swapdb', 2, 3)");
-    for (script, is_queued) in [(GROW, false), (GROW, true), (&under_barrier, false)] {
-        call(client, "FLUSHDB");
-        call(client, &format!("RPUSH tokens{}", " t".repeat(300)));
-        let mut reply = String::new();
-        for key in key_names("key", 300) {
-            let commands = [vec!["MULTI"], vec!["EVAL", script, "1", &key], vec!["EXEC"]];
-            let commands = if is_queued { &commands[..] } else { &commands[1..2] };
-            reply = pipeline(client, commands.to_vec()).pop().expect("a reply").to_string();
-        }
-        assert!(reply.ends_with(&OVER_QUOTA[1..]), "{reply}");
-        assert!(is_close(stat(client, 1, "used_memory"), MB));
-        assert_eq!(call(client, "LLEN tokens"), format!(":{}", 300 - count(client, "key*")));
-        let release = vec!["EVAL", "return redis.call('del', redis.call('keys', 'k*')[1])", "0"];
-        assert_eq!(pipeline(client, [vec!["MULTI"], release, vec!["EXEC"]])[2].to_string(), "[:1]");
+    write(client, "job", 2000, &[]);
+    set_limits(client, "1 evict none maxmemory 1mb");
+    assert_eq!(call(client, "SET k v"), OVER_QUOTA);
+    for (done, job) in (1..).zip(key_names("job", 1500)) {
+        assert_eq!(client.call(&["EVAL", FINISH, "1", &job]), Reply::Int(done));
     }
+    assert_eq!(call(client, "SET k v"), "+OK");
+    assert_eq!(client.call(&["SET", "k", &"v".repeat(2 << 20)]).to_string(), OVER_QUOTA);
+}
+
+#[test]
+fn database_within_its_quota_gives_way_last() {
+    let limits = "0 evict none, 1 evict all, 2 evict volatile maxmemory 3mb";
+    let server = start("2", "allkeys-lru", &["--database-limits", limits]);
+    let [queue, cache, sessions] = &mut [0, 1, 2].map(|db| connect(&server, db));
+    add_idle(sessions, &key_names("session", 1000));
+    set_maxmemory(queue, 3 * MB);
+    assert_eq!(write(cache, "page", 6000, &[]), 6000);
+    assert!(stat(queue, 1, "evicted_keys") > 2000);
+    assert_eq!(count(sessions, "*"), 1000);
+    for batch in 0.. {
+        assert_eq!(write(queue, &format!("job{batch}:"), 100, &[]), 100);
+        if count(sessions, "*") < 1000 {
+            break;
+        }
+    }
+    assert_eq!(count(cache, "*"), 0);
 }
 
 /// The values await compaction, which cannot reach them either.

@@ -223,15 +223,45 @@ fn result_of_an_offloaded_command_counts_towards_maxmemory() {
 }
 
 #[test]
-fn the_replies_of_a_client_that_stopped_reading_count_after_a_while() {
-    let server = start("1", "noeviction", &[]);
-    let (client, mut stalled) = (&mut server.client(), server.client());
-    set_all(client, &key_names("key", 1), 100_000, &[]);
-    set_maxmemory(client, 3 * MB);
-    stalled.send_raw(&b"GET key0\r\n".repeat(400)).expect("the request should be sent");
-    wait_until("the replies count towards maxmemory", || call(client, "SET small 1") == OOM);
-    drop(stalled);
-    wait_until("the replies are freed", || call(client, "SET small 1") == "+OK");
+fn expired_keys_go_before_a_key_is_evicted_or_a_write_is_refused() {
+    for policy in ["allkeys-lru", "noeviction"] {
+        let server = start("2", policy, &[]);
+        let client = &mut server.client();
+        call(client, "DEBUG PAUSE-CRON 1");
+        add_idle(client, &key_names("old:", 500));
+        set_all(client, &key_names("brief:", 4000), 1000, &["PX", "1"]);
+        set_maxmemory(client, MB / 4);
+        set_all(client, &key_names("new:", 3000), 1000, &[]);
+        assert_eq!(info(client, "evicted_keys"), 0, "{policy}");
+    }
+}
+
+#[test]
+fn value_that_can_never_fit_is_refused_and_evicts_nothing() {
+    let server = start("2", "allkeys-lru", &[]);
+    let client = &mut server.client();
+    call(client, "SETRANGE large 12000000 x");
+    let Reply::Bulk(dump) = client.call(&["DUMP", "large"]) else { panic!("expected a payload") };
+    call(client, "DEL large");
+    add_idle(client, &key_names("cache:", 500));
+    set_maxmemory(client, 4 * MB);
+    let value = "v".repeat(12_000_000);
+    for command in [
+        vec!["SET", "k", &value],
+        vec!["HSET", "k", "f", &value],
+        vec!["EVAL", "redis.call('del', 'k') redis.call('set', 'k', ARGV[1])", "0", &value],
+        vec!["SETRANGE", "k", "12000000", "x"],
+        vec!["SETBIT", "k", "96000000", "1"],
+        vec!["BITFIELD", "k", "SET", "u8", "96000000", "1"],
+    ] {
+        assert_eq!(client.call(&command).to_string(), OOM, "{}", command[0]);
+    }
+    assert_eq!(client.call(&[&b"RESTORE"[..], b"k", b"0", &dump]).to_string(), OOM);
+    let replies = pipeline(client, [vec!["MULTI"], vec!["SET", "k", &value], vec!["EXEC"]]);
+    assert_eq!(replies[1].to_string(), OOM);
+    assert_eq!(client.call(&["SET", "k", &value[..2_000_000]]).to_string(), "+OK");
+    assert_eq!(call(client, "SET small 1"), "+OK");
+    assert_eq!(info(client, "evicted_keys"), 0);
 }
 
 #[test]

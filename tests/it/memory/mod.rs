@@ -15,4 +15,5 @@ pub(crate) mod many_databases;
 pub(crate) mod many_workers;
 mod open_files;
 pub(crate) mod release;
+mod replies;
 mod snapshot_copies;

@@ -2,35 +2,32 @@
 
 use super::checks::{check_replicas, items};
 use super::deployment::{
-    Deployment, Router, call_once, command, counted_memory, eventually, expect_ok, info,
-    set_limits, text,
+    Deployment, Router, call_once, command, counted_memory, eventually, expect_ok, set_limits, text,
 };
 use super::plan::{Feature, Plan, slot_of};
-use crate::memory::database_limits::parse_stat;
 use crate::support::Reply;
 
-/// Takes a token before it adds data, so that a quota cannot refuse it at the start.
-const GROW_SCRIPT: &str = "redis.call('LPOP', KEYS[1]) redis.call('RPUSH', KEYS[2], ARGV[1])";
+/// Takes a job before it adds data, as queues do to finish one.
+const FINISH_SCRIPT: &str = "redis.call('LPOP', KEYS[1]) redis.call('RPUSH', KEYS[2], ARGV[1])";
 const TOKENS: i64 = 500;
 
-/// Runs a script that deletes first until the quota rolls it back.
-pub(super) fn check_script_rollback(plan: &Plan, deployment: &Deployment<'_>) {
+/// Finishes jobs in a database that is far above its quota, and refuses other writes.
+pub(super) fn check_full_queue_drains(plan: &Plan, deployment: &Deployment<'_>) {
     let mut router = Router::new(&deployment.addresses());
-    let [tokens, grown] = ["tokens", "grown"].map(|name| plan.key(0, name));
+    let [tokens, done] = ["tokens", "finished"].map(|name| plan.key(0, name));
     router.call(0, [command!["RPUSH", tokens], vec!["t".to_owned(); TOKENS as usize]].concat());
+    router.call(0, command!["SETRANGE", plan.key(0, "ballast"), 500_000, "x"]);
     let port = router.owner(0);
-    let quota = parse_stat(&info(port, "database_0"), "used_memory") + 100_000;
-    set_limits(port, &format!("0 evict none maxmemory {quota}"));
-    let is_refused = |_: &i64| {
-        let value = String::from_iter((0..50_000).map(|_| rand::random_range('!'..='~')));
-        let replies =
-            router.send(port, 0, &[command!["EVAL", GROW_SCRIPT, 2, tokens, grown, value]]);
-        replies.is_some_and(|replies| text(&replies[0]).starts_with("-OOM"))
-    };
-    let accepted = (0..TOKENS).find(is_refused).expect("the quota refuses the script");
+    set_limits(port, "0 evict none maxmemory 64kb");
+    let mut send = |command| router.send(port, 0, &[command]).map(|replies| text(&replies[0]));
+    eventually(|| match send(command!["SET", plan.key(0, "ballast:more"), 1]) {
+        Some(reply) if reply.starts_with("-OOM") => Ok(()),
+        reply => Err(format!("{reply:?}")),
+    });
+    (0..50).for_each(|job| _ = send(command!["EVAL", FINISH_SCRIPT, 2, tokens, done, job]));
     set_limits(port, "0 evict volatile");
-    let lens = [tokens, grown].map(|key| router.call(0, command!["LLEN", key]));
-    assert_eq!(lens, [Reply::Int(TOKENS - accepted), Reply::Int(accepted)]);
+    let lens = [tokens, done].map(|key| router.call(0, command!["LLEN", key]));
+    assert_eq!(lens, [Reply::Int(TOKENS - 50), Reply::Int(50)]);
     check_replicas(deployment);
 }
 

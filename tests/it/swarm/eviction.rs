@@ -9,7 +9,7 @@ use super::deployment::{
 use super::plan::{Feature, Plan};
 use super::workload;
 use crate::memory::fits_again::{Mixture, run_all};
-use crate::support::{Client, wait_until};
+use crate::support::{Client, Reply, wait_until};
 
 /// The buffers of a synchronization count up to about a megabyte each.
 const SYNC_HEADROOM_BYTES: u64 = 3_000_000;
@@ -86,6 +86,30 @@ pub(super) fn check_indexing(plan: &Plan, deployment: &Deployment<'_>) {
     assert_eq!(evicted_keys(port), evicted, "indexing has evicted keys");
     expect_ok(port, "CONFIG SET maxmemory 0");
     router.call(0, command!["FT.DROPINDEX", "words", "DD"]);
+}
+
+/// Lets a client exceed the budget for unsent replies. Nothing may be evicted, and it gets them all.
+pub(super) fn check_unsent_replies(plan: &Plan, deployment: &Deployment<'_>) {
+    const READS: usize = 50;
+    let (mut router, key) = (Router::new(&deployment.addresses()), plan.key(0, "backlog"));
+    if plan.is_tiered() {
+        delete_cache(plan, &mut router);
+    }
+    workload::prefill_cache(plan, &deployment.addresses());
+    (0..20).for_each(|_| _ = router.call(0, command!["RPUSH", key, "x".repeat(50_000)]));
+    let port = router.owner(0);
+    let (evicted, limit) = (evicted_keys(port), settled_memory(port) + SYNC_HEADROOM_BYTES);
+    expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
+    let mut reader = Client::connect(port).expect("the server runs");
+    (0..READS).for_each(|_| reader.send(&["LRANGE", &key, "0", "-1"]).expect("the server runs"));
+    let number = |name| info(port, name).parse::<u64>().expect("INFO has the field");
+    wait_until("the replies pile up", || number("mem_temporary_replies") > 30 << 20);
+    router.call(0, command!["LSET", key, 0, "y"]);
+    (0..READS)
+        .for_each(|_| assert!(matches!(reader.read(), Ok(Reply::Array(it)) if it.len() == 20)));
+    assert_eq!(evicted_keys(port), evicted, "replies have evicted keys");
+    expect_ok(port, "CONFIG SET maxmemory 0");
+    router.call(0, command!["DEL", key]);
 }
 
 /// Writes values that fit only if they are compressed. Nothing may be evicted. They stay for the

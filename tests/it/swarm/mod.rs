@@ -94,12 +94,13 @@ fn run_seed(seed: u64) {
         checks::restore_backup(&deployment, checkpoint);
     }
     if plan.has(Feature::DatabaseLimits) && !plan.is_tiered() {
-        database_limits::check_script_rollback(&plan, &deployment);
+        database_limits::check_full_queue_drains(&plan, &deployment);
         database_limits::check_cache_gives_way(&plan, &deployment);
     }
     if plan.has(Feature::Eviction) {
         eviction::check_overwrites(&plan, &deployment, rng);
         eviction::check_indexing(&plan, &deployment);
+        eviction::check_unsent_replies(&plan, &deployment);
         eviction::check_compression(&plan, &deployment, rng);
     }
     search::check_vector_removal(&plan, &deployment, rng);

@@ -124,7 +124,7 @@ fn unread_replies_evict_no_cold_keys() {
     let mut readers = [server.client(), server.client()];
     readers.iter_mut().for_each(|reader| reader.send(&request).expect("a running server"));
     wait_until("both replies are queued", || readers.iter().all(Client::has_reply));
-    wait_for_info(&server, "tiered_exhausted", "1");
+    assert!(info(&server, "mem_temporary_replies") > MAXMEMORY);
     fill(&server, "new", 0..10, 0);
     assert_eq!(info(&server, "evicted_keys"), 0);
 }

@@ -5,7 +5,7 @@ use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, Hash};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::TemporaryMemory;
+use super::{TemporaryMemory, kind};
 
 /// The capacity that each buffer of one or two workers retains. It is more than an ordinary round
 /// needs. More workers divide it among themselves.
@@ -151,7 +151,11 @@ impl CapacityCheck {
     /// Excludes from `maxmemory` the excess capacity of the buffers that the `visit` closure
     /// checks.
     #[inline]
-    pub fn exclude(&mut self, spare: &TemporaryMemory, visit: impl FnOnce(&mut Self)) {
+    pub fn exclude(
+        &mut self,
+        spare: &TemporaryMemory<kind::Buffers>,
+        visit: impl FnOnce(&mut Self),
+    ) {
         let before = self.excess;
         visit(self);
         spare.set(self.excess - before);

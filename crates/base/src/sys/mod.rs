@@ -42,7 +42,7 @@ pub use signals::{ignore_signal, is_signal_ignored};
 pub use size_class::{allocation_bytes, size_class};
 pub use spill::{Extent, SpillArea, SpillWriter};
 pub use system_memory::system_memory_bytes;
-pub use temporary::TemporaryMemory;
+pub use temporary::{TemporaryMemory, kind};
 pub use time::{cpu_seconds, monotonic_ms, set_clock_offset, system_ms, unix_ms, unix_us};
 
 /// Set to the parent's PID in the environment of a server that must exit with its parent.

@@ -3,9 +3,10 @@
 //!
 //! Each thread records how much of its balance (bytes allocated minus bytes freed) is temporary,
 //! and publishes the rest in one atomic store (`stats::MemoryAccounting`). Other threads therefore
-//! never see an allocation without its exclusion. See `docs/internals/eviction.md`.
+//! never see an allocation without its exclusion. See `docs/internals/memory-policy.md`.
 
 use std::cell::Cell;
+use std::marker::PhantomData;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use super::allocator::thread_balance;
@@ -36,14 +37,85 @@ static EXCLUDED_BY_OTHER_THREADS: AtomicI64 = AtomicI64::new(0);
 /// freed buffer only at its next correction.
 static UNTRACKED_RELEASES: AtomicU64 = AtomicU64::new(0);
 
+/// What temporary memory is used for. The types in [`kind`] implement this.
+pub trait Kind {
+    #[doc(hidden)]
+    const INDEX: usize;
+
+    /// Returns the bytes that all guards of this kind exclude.
+    #[inline]
+    fn bytes() -> u64 {
+        TOTALS[Self::INDEX].0.load(Ordering::Relaxed).max(0) as u64
+    }
+}
+
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $kind:ident = $name:literal,)*) => {
+        enum Index { $($kind),* }
+
+        const NAMES: &[&str] = &[$($name),*];
+
+        /// The kinds of temporary memory. `docs/internals/memory-policy.md` lists their bounds.
+        pub mod kind {
+            $(
+                $(#[$doc])*
+                #[derive(Debug)]
+                pub enum $kind {}
+
+                impl super::Kind for $kind {
+                    const INDEX: usize = super::Index::$kind as usize;
+                }
+            )*
+        }
+    };
+}
+
+kinds! {
+    /// What running commands, scripts and transactions have allocated.
+    Commands = "commands",
+    /// Requests that wait behind a command, or are too large to be stored.
+    Requests = "requests",
+    /// Unsent replies and messages, and the values that only they refer to.
+    Replies = "replies",
+    /// The reusable buffers and caches of threads.
+    Buffers = "buffers",
+    /// The samples for a dictionary, and the growth of values that reads have expanded.
+    Compaction = "compaction",
+    /// The copies and the output of a snapshot.
+    Snapshots = "snapshots",
+    /// Keys and slots on their way to or from another node.
+    Migrations = "migrations",
+    /// Messages that wait for a link of the cluster bus.
+    ClusterBus = "cluster_bus",
+    /// The outboxes of change feeds.
+    Feeds = "feeds",
+    /// Queues, query results and replaced segments of search indexes.
+    Search = "search",
+    /// Records on their way to or from tiered storage.
+    Tiering = "tiering",
+    /// Uploads of backups.
+    Backups = "backups",
+}
+
+#[repr(align(64))]
+struct Total(AtomicI64);
+
+static TOTALS: [Total; NAMES.len()] = [const { Total(AtomicI64::new(0)) }; NAMES.len()];
+
+/// Returns the name of each kind, and the bytes that its guards exclude.
+pub fn totals() -> impl Iterator<Item = (&'static str, u64)> {
+    let bytes = TOTALS.iter().map(|total| total.0.load(Ordering::Relaxed).max(0) as u64);
+    NAMES.iter().copied().zip(bytes)
+}
+
 /// A guard that excludes a number of bytes from `maxmemory` until it is dropped, on any thread.
 ///
 /// Declare it after the buffer that it covers, so that it is dropped last. The buffer needs its own
 /// size limit.
-#[derive(Debug, Default)]
-pub struct TemporaryMemory(AtomicI64);
+#[derive(Debug)]
+pub struct TemporaryMemory<K: Kind>(AtomicI64, PhantomData<K>);
 
-impl TemporaryMemory {
+impl<K: Kind> TemporaryMemory<K> {
     pub fn new(bytes: usize) -> Self {
         let this = Self::default();
         this.add(bytes as i64);
@@ -53,9 +125,14 @@ impl TemporaryMemory {
     #[inline]
     pub fn add(&self, bytes: i64) {
         if bytes != 0 {
-            self.0.fetch_add(bytes, Ordering::Relaxed);
+            self.count(bytes);
             exclude(bytes);
         }
+    }
+
+    #[inline]
+    pub fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed).max(0) as usize
     }
 
     /// Replaces the number of bytes. Only the owner may call this.
@@ -69,7 +146,7 @@ impl TemporaryMemory {
     pub fn set_after_free(&self, bytes: usize) {
         let freed = self.0.load(Ordering::Relaxed) - bytes as i64;
         if freed > 0 && role() == ThreadRole::Scratch {
-            self.0.fetch_sub(freed, Ordering::Relaxed);
+            self.count(-freed);
             DEFERRED.set(DEFERRED.get() + freed);
         } else {
             self.add(-freed);
@@ -78,7 +155,7 @@ impl TemporaryMemory {
 
     /// Takes over the final balance of the calling scratch thread, which has never been counted.
     pub fn adopt(&self, balance: i64) {
-        self.0.fetch_add(balance + DEFERRED.take(), Ordering::Relaxed);
+        self.count(balance + DEFERRED.take());
     }
 
     /// Adds what `work` allocates, minus what it frees. Does nothing on a scratch thread, whose
@@ -92,20 +169,30 @@ impl TemporaryMemory {
         }
         result
     }
-}
 
-impl Drop for TemporaryMemory {
     #[inline]
-    fn drop(&mut self) {
-        let bytes = *self.0.get_mut();
-        if bytes != 0 {
-            exclude(-bytes);
-        }
+    fn count(&self, bytes: i64) {
+        self.0.fetch_add(bytes, Ordering::Relaxed);
+        TOTALS[K::INDEX].0.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
-/// Adds `bytes`, which may be negative, to the excluded memory. For allocators; other code uses
-/// [`TemporaryMemory`].
+impl<K: Kind> Default for TemporaryMemory<K> {
+    #[inline]
+    fn default() -> Self {
+        Self(AtomicI64::new(0), PhantomData)
+    }
+}
+
+impl<K: Kind> Drop for TemporaryMemory<K> {
+    #[inline]
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// Adds `bytes`, which may be negative, to the excluded memory. For Lua's allocator, which counts
+/// its own total. Other code uses [`TemporaryMemory`].
 #[inline]
 pub fn exclude(bytes: i64) {
     if role() == ThreadRole::Publishing {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-use tsubame_base::sys::{Buffer, TemporaryMemory, allocation_bytes, monotonic_ms};
+use tsubame_base::sys::{Buffer, TemporaryMemory, allocation_bytes, kind, monotonic_ms};
 use tsubame_types::stream::StreamId;
 
 use super::message::{Action, Message, StreamName};
@@ -77,9 +77,9 @@ pub struct Outbox {
     /// Why the last delivery has failed.
     pub error: Option<String>,
     pub stats: FeedStats,
-    memory: TemporaryMemory,
-    /// The free memory that a stream on this node uses, which must not cause eviction.
-    borrowed: (u64, TemporaryMemory),
+    /// The last ID of a stream on this node when a trim last queued a `gap`, which follows that ID.
+    pub gap_after: StreamId,
+    memory: TemporaryMemory<kind::Feeds>,
 }
 
 /// The statistics of one feed on one node. All but the first concern a stream on this node.
@@ -223,8 +223,8 @@ impl Outboxes {
             outbox.is_probe_due =
                 is_defined && !is_local && !is_replica && now_ms >= outbox.next_probe_ms;
             outbox.was_defined |= is_defined;
-            if !is_defined {
-                outbox.set_borrowed_bytes(0);
+            if is_replica || !is_local {
+                outbox.gap_after = StreamId::ZERO;
             }
             let is_missing = !is_defined && outbox.is_declared && (outbox.is_missing || is_replica);
             // A replica can apply the removal of a shared feed before its primary does.
@@ -309,8 +309,8 @@ impl Outbox {
             keeps_term_until_ms: 0,
             error: None,
             stats: FeedStats::default(),
+            gap_after: StreamId::ZERO,
             memory: TemporaryMemory::default(),
-            borrowed: Default::default(),
         }
     }
 
@@ -330,16 +330,6 @@ impl Outbox {
 
     pub fn oldest(&self) -> Option<Record<'_>> {
         self.records.front().map(|(record, _)| Record(record))
-    }
-
-    /// Returns the memory of the stream that does not count towards `maxmemory`.
-    pub fn borrowed_bytes(&self) -> u64 {
-        self.borrowed.0
-    }
-
-    pub fn set_borrowed_bytes(&mut self, bytes: u64) {
-        self.borrowed.0 = bytes;
-        self.borrowed.1.set(bytes as usize);
     }
 
     /// Returns `true` if a quarter of the room is in use.

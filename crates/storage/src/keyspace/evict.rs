@@ -1,8 +1,9 @@
 //! Chooses and removes the keys to evict.
 //!
 //! Every eligible key is sampled with equal probability, whatever its shard, database or slot.
-//! The caller acquires the latches (`dispatch/maintenance/memory.rs`).
+//! The caller acquires the latches (`dispatch/memory/eviction.rs`).
 
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use rand::rngs::SmallRng;
@@ -36,30 +37,48 @@ const SKEW_FACTOR_MAX: u64 = 4;
 /// The locked keys of a shard that are examined to estimate how many of them are eligible.
 const LOCKED_SAMPLES: usize = 8;
 
+/// The databases that an eviction cycle takes keys from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DbFilter {
+    All,
+    WithoutQuota,
+    Only(u16),
+}
+
 /// The keys that an eviction cycle chooses from, and their order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EvictionScope {
     pub policy: MaxmemoryPolicy,
-    /// The database that exceeds its quota, or `None` for all databases.
-    pub db: Option<u16>,
+    pub dbs: DbFilter,
     /// Rules of databases or `BLESS` protect keys, so the key counts of the shards do not apply.
     pub has_rules: bool,
 }
 
 impl EvictionScope {
     #[inline]
-    pub fn new(Store { config, totals, .. }: &Store, db: Option<u16>) -> Self {
+    pub fn new(Store { config, totals, .. }: &Store, dbs: DbFilter) -> Self {
         let has_rules =
-            db.is_some() || config.database_limits.is_set() || totals.blessed_keys() > 0;
-        Self { policy: config.maxmemory_policy.get(), db, has_rules }
+            dbs != DbFilter::All || config.database_limits.is_set() || totals.blessed_keys() > 0;
+        Self { policy: config.maxmemory_policy.get(), dbs, has_rules }
     }
 
     /// Returns the databases that have eligible keys.
     pub fn eligible_dbs(self, store: &Store) -> impl Iterator<Item = u16> {
-        self.db.map_or(0..store.databases(), |db| db..db + 1).filter(move |db| {
+        self.range(store).filter(move |db| {
             let has_keys = |volatile| store.totals.has_unblessed(*db, volatile);
-            has_keys(false) && needs_expiry(store.config.eviction_rule(*db)).is_some_and(has_keys)
+            has_keys(false) && self.needs_expiry(&store.config, *db).is_some_and(has_keys)
         })
+    }
+
+    fn range(self, store: &Store) -> Range<u16> {
+        if let DbFilter::Only(db) = self.dbs { db..db + 1 } else { 0..store.databases() }
+    }
+
+    /// Like [`needs_expiry`], for a database in the range.
+    fn needs_expiry(self, config: &Config, db: u16) -> Option<bool> {
+        let is_excluded =
+            self.dbs == DbFilter::WithoutQuota && config.database_limits.get(db).quota > 0;
+        needs_expiry(config.eviction_rule(db)).filter(|_| !is_excluded)
     }
 }
 
@@ -467,11 +486,12 @@ impl Keyspace<'_> {
         shard: usize,
         scope: EvictionScope,
     ) -> impl Iterator<Item = (u16, &Db, bool)> {
-        let dbs = self.shard(shard).dbs().iter_from(scope.db.unwrap_or(0));
-        dbs.take_while(move |(number, _)| scope.db.is_none_or(|db| db == *number))
+        let range = scope.range(self.store);
+        let dbs = self.shard(shard).dbs().iter_from(range.start);
+        dbs.take_while(move |(number, _)| *number < range.end)
             .filter(|(_, db)| !db.is_empty())
-            .filter_map(|(number, db)| {
-                Some((number, db, needs_expiry(self.store.config.eviction_rule(number))?))
+            .filter_map(move |(number, db)| {
+                Some((number, db, scope.needs_expiry(&self.store.config, number)?))
             })
     }
 

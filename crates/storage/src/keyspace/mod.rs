@@ -57,8 +57,8 @@ pub use blocked::{BlockedKind, Waiter, Waiters};
 pub use cold_expiries::ColdExpiries;
 pub use cold_values::{LoadedValues, Promotion};
 pub use compact::{
-    Compaction, CompressionStats, Compressor, Sweep, SweepPosition, SweepStep, TemplateStats,
-    Urgency,
+    Compaction, CompressionStats, Compressor, Depth, Sweep, SweepPosition, SweepStep,
+    TemplateStats, Urgency,
 };
 pub use databases::Databases;
 pub use db::{Db, TableId, prefetch_keys};
@@ -72,7 +72,8 @@ pub use entry::{
 };
 pub use events::{Event, Invalidation, NotifyClass, Subkeys};
 pub use evict::{
-    CandidateState, EvictableCounts, EvictionCandidate, EvictionOrder, EvictionPool, EvictionScope,
+    CandidateState, DbFilter, EvictableCounts, EvictionCandidate, EvictionOrder, EvictionPool,
+    EvictionScope,
 };
 pub use expire::{ExpiryPolicy, VolatileCounts};
 pub use fields::{may_have_field_ttls, may_have_member_ttls};

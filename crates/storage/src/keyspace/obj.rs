@@ -330,10 +330,16 @@ pub trait Typed: Sized {
     fn of(obj: &Obj) -> Option<&Self>;
     fn of_mut(obj: &mut Obj) -> Option<&mut Self>;
     fn into_obj(self) -> Obj;
+
+    /// Returns `true` if reads keep decompressing some nodes of the value.
+    #[inline]
+    fn has_hot_nodes(&self) -> bool {
+        false
+    }
 }
 
 macro_rules! typed {
-    ($($variant:ident),*) => {$(
+    ($($variant:ident $({ $($items:tt)* })?),*) => {$(
         impl Typed for $variant {
             const IS_HASH: bool = matches!(ObjType::$variant, ObjType::Hash);
 
@@ -354,13 +360,25 @@ macro_rules! typed {
             fn into_obj(self) -> Obj {
                 Obj::$variant(self)
             }
+
+            $($($items)*)?
         }
     )*};
 }
 
-typed!(List, Set, Zset, Hash);
+typed!(Set, Zset, Hash, List {
+    #[inline]
+    fn has_hot_nodes(&self) -> bool {
+        List::has_hot_nodes(self)
+    }
+});
 
 impl Typed for Stream {
+    #[inline]
+    fn has_hot_nodes(&self) -> bool {
+        self.entries.has_hot_nodes()
+    }
+
     fn of(obj: &Obj) -> Option<&Self> {
         match obj {
             Obj::Stream(stream) => Some(stream),

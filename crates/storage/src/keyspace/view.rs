@@ -540,7 +540,15 @@ impl<'a> Keyspace<'a> {
 
     /// Looks up a value of type `T` for reading.
     pub fn read<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&T>, WrongType> {
-        self.read_entry(key).map(KeyRef::typed).transpose()
+        // SAFETY: the result is tied to the borrow of `self`, as in `find_live`. It is not used
+        // after the expansion.
+        let found = self.read_entry(key).map(|found| unsafe { found.extend_lifetime() });
+        let value = found.map(KeyRef::typed).transpose()?;
+        if value.is_some_and(T::has_hot_nodes) {
+            self.expand_hot_nodes(key);
+            return self.peek_shared(key).map(KeyRef::typed).transpose();
+        }
+        Ok(value)
     }
 
     /// Looks up a hash to read single fields of it.

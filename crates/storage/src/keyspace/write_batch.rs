@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_blocklog::Location;
 use tsubame_types::node_tiering::NodePosition;
 
@@ -22,7 +22,7 @@ pub struct WriteBatch {
     pub(super) node_runs: Vec<NodeRun>,
     /// The memory that is freed if all values and nodes are demoted.
     pub saved_bytes: u64,
-    temporary: TemporaryMemory,
+    temporary: TemporaryMemory<kind::Tiering>,
 }
 
 #[derive(Debug)]

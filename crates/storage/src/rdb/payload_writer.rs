@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use tsubame_base::sys::TemporaryMemory;
 use tsubame_base::sys::temporary::counted_balance;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_types::node_tiering::{ColdNode, NodeError};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
@@ -36,7 +36,7 @@ struct Rest {
     sink: Arc<Sink>,
     format: Format,
     checksum: Checksum,
-    _copy_memory: TemporaryMemory,
+    _copy_memory: TemporaryMemory<kind::Migrations>,
 }
 
 struct Sink {

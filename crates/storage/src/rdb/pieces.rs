@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_types::node_tiering::TieredNodes;
 
 use super::code::{RdbType, item};
@@ -28,7 +28,7 @@ pub fn restore_pieces(
     total_bytes: usize,
     on_node: &mut OnNode<'_>,
 ) -> Result<Box<dyn Extension>, RdbError> {
-    let temporary = TemporaryMemory::default();
+    let temporary = TemporaryMemory::<kind::Migrations>::default();
     let (buffer, position, read_bytes) = Default::default();
     let mut input =
         Pieces { pieces, on_node, buffer, position, read_bytes, total_bytes, temporary };
@@ -55,7 +55,7 @@ struct Pieces<'a, 'b> {
     /// The size of the pieces that have entered the buffer.
     read_bytes: usize,
     total_bytes: usize,
-    temporary: TemporaryMemory,
+    temporary: TemporaryMemory<kind::Migrations>,
 }
 
 impl Pieces<'_, '_> {

@@ -5,7 +5,7 @@
 //! again is never visible. A balance can be negative if the thread frees memory that another thread
 //! allocated. A *scratch* thread runs one job whose allocations are all temporary. The usage of all
 //! other, *untracked* threads is derived from the allocator's statistics. See
-//! `docs/internals/eviction.md`.
+//! `docs/internals/memory-policy.md`.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tsubame_base::sys::allocator::{self, ThreadCounters, thread_balance};
 use tsubame_base::sys::lazy_free::PendingFrees;
-use tsubame_base::sys::temporary::{self, ThreadRole};
+use tsubame_base::sys::temporary::{self, Kind, ThreadRole};
 use tsubame_base::sys::{TemporaryMemory, large_allocs, monotonic_ms};
 
 use super::memory::MemoryUsage;
@@ -102,13 +102,13 @@ impl ScratchCounters {
 /// While this exists, nothing that its thread allocates counts towards `maxmemory`.
 #[derive(Debug)]
 #[must_use = "the thread is a scratch thread until this is dropped"]
-pub struct ScratchThread<'a> {
+pub struct ScratchThread<'a, K: Kind> {
     accounting: &'a MemoryAccounting,
     counters: Arc<ScratchCounters>,
-    remainder: &'a TemporaryMemory,
+    remainder: &'a TemporaryMemory<K>,
 }
 
-impl ScratchThread<'_> {
+impl<K: Kind> ScratchThread<'_, K> {
     /// Runs `work` as if on an untracked thread. For code that passes buffers to such threads.
     pub fn untracked<R>(&self, work: impl FnOnce() -> R) -> R {
         let balance = self.detach();
@@ -132,7 +132,7 @@ impl ScratchThread<'_> {
     }
 }
 
-impl Drop for ScratchThread<'_> {
+impl<K: Kind> Drop for ScratchThread<'_, K> {
     fn drop(&mut self) {
         self.remainder.adopt(self.detach());
     }
@@ -184,6 +184,12 @@ impl MemoryAccounting {
         (shares + scratch + threads.finished + self.untracked.load(Ordering::Relaxed)).max(0) as u64
     }
 
+    /// Returns the bytes that the running jobs of scratch threads have allocated.
+    pub fn scratch_bytes(&self) -> u64 {
+        let threads = self.scratch.lock();
+        threads.running.iter().map(|thread| thread.balance()).sum::<i64>().max(0) as u64
+    }
+
     /// Returns the bytes that count towards `maxmemory`, which excludes temporary memory.
     #[inline]
     pub fn counted(&self) -> u64 {
@@ -195,7 +201,10 @@ impl MemoryAccounting {
 
     /// Turns the calling thread, which must be untracked, into a scratch thread. Memory that it
     /// leaves allocated is added to `remainder`, and counts once that is dropped.
-    pub fn scratch_thread<'a>(&'a self, remainder: &'a TemporaryMemory) -> ScratchThread<'a> {
+    pub fn scratch_thread<'a, K: Kind>(
+        &'a self,
+        remainder: &'a TemporaryMemory<K>,
+    ) -> ScratchThread<'a, K> {
         let before = temporary::set_role(ThreadRole::Scratch);
         debug_assert_eq!(before, ThreadRole::Untracked);
         let counters = ThreadCounters::current();
@@ -231,22 +240,25 @@ impl MemoryAccounting {
 
     /// Like [`MemoryAccounting::correct`], for a check of a limit. Skipped if the last correction
     /// is less than `age_ms` old and no untracked thread is known to have freed memory since.
-    pub fn correct_if_older(&self, age_ms: u64) {
+    /// Returns `false` if it was skipped.
+    pub fn correct_if_older(&self, age_ms: u64) -> bool {
         let is_due = || {
             monotonic_ms() >= self.corrected_ms.load(Ordering::Acquire) + age_ms
                 || self.has_uncorrected_release()
         };
-        self.run_once_if(is_due, || self.correct_with(EXCESS_AT_LIMIT_BYTES_MAX, read_allocated));
+        self.run_once_if(is_due, || self.correct_with(EXCESS_AT_LIMIT_BYTES_MAX, read_allocated))
     }
 
     /// All evicting workers find a correction due at the same time, but one is enough for them all.
-    fn run_once_if(&self, is_due: impl Fn() -> bool, correct: impl FnOnce()) {
-        if is_due() {
-            let _turn = self.correcting.lock();
-            if is_due() {
-                correct();
-            }
+    fn run_once_if(&self, is_due: impl Fn() -> bool, correct: impl FnOnce()) -> bool {
+        if !is_due() {
+            return false;
         }
+        let _turn = self.correcting.lock();
+        if is_due() {
+            correct();
+        }
+        true
     }
 
     /// Returns `true` if an untracked thread has freed temporary memory since the last correction.
@@ -439,10 +451,11 @@ mod tests {
     /// Regression test: the buffer of a cancelled full sync was counted after it had been freed.
     #[test]
     fn a_release_in_untracked_work_of_a_scratch_thread_requires_a_correction() {
-        let (accounting, remainder) = (MemoryAccounting::new(1), TemporaryMemory::default());
+        let (accounting, remainder) =
+            (MemoryAccounting::new(1), TemporaryMemory::<temporary::kind::Commands>::default());
         let job = || {
             let scratch = accounting.scratch_thread(&remainder);
-            let buffer = TemporaryMemory::new(1);
+            let buffer = TemporaryMemory::<temporary::kind::Commands>::new(1);
             accounting.correct();
             scratch.untracked(|| drop(buffer));
             assert!(accounting.has_uncorrected_release());

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tsubame_base::sys::{TemporaryMemory, unix_ms};
+use tsubame_base::sys::{TemporaryMemory, kind, unix_ms};
 use tsubame_types::node_tiering::{NodeRecord, NodeStore, OnRead, ReadMode};
 
 use super::{NodeHandle, SharedCounter, Tier};
@@ -138,7 +138,7 @@ pub struct Upload {
     segment: Arc<Segment>,
     records: Vec<(Weak<NodeHandle>, Range<usize>)>,
     pending_bytes: u64,
-    _temporary: TemporaryMemory,
+    _temporary: TemporaryMemory<kind::Tiering>,
 }
 
 impl Tier {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::hash::BuildHasherDefault;
 
 use ahash::AHasher;
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_blocklog::{Location, PinnedRecord, ReadError, Record};
 
 use super::Tier;
@@ -32,7 +32,7 @@ pub struct Fetches {
     bytes: usize,
     total_bytes: usize,
     /// Keeps the buffers of completed reads from causing eviction.
-    buffers: TemporaryMemory,
+    buffers: TemporaryMemory<kind::Tiering>,
 }
 
 impl Fetches {

@@ -15,7 +15,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, UnbufferedStatus};
 use rustls::{ClientConfig, Error, ServerConfig};
-use tsubame_base::sys::{CapacityCheck, TemporaryMemory, scratch};
+use tsubame_base::sys::{CapacityCheck, TemporaryMemory, kind, scratch};
 
 /// The maximum size of a record: 16 KiB of payload, the encryption overhead, and the header.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 + 256 + 5;
@@ -80,7 +80,7 @@ impl fmt::Debug for Session {
 struct ThreadBuffers {
     received: Vec<u8>,
     outgoing: Outgoing,
-    spare_capacity: TemporaryMemory,
+    spare_capacity: TemporaryMemory<kind::Buffers>,
 }
 
 thread_local! {

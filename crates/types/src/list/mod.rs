@@ -156,6 +156,12 @@ impl List {
         if let Repr::Quicklist(nodes) = &self.repr { nodes.pending_bytes() } else { 0 }
     }
 
+    /// Returns `true` if [`CompressibleNodes::expand_hot_node`] has work.
+    #[inline]
+    pub fn has_hot_nodes(&self) -> bool {
+        matches!(&self.repr, Repr::Quicklist(nodes) if nodes.has_hot_nodes())
+    }
+
     /// Returns the total size of the nodes without compression.
     pub fn uncompressed_bytes(&self) -> usize {
         match &self.repr {
@@ -282,7 +288,10 @@ impl List {
                 let (node, offset) = nodes.locate(self.resolve_index(index)?);
                 match nodes.integers(node, offset) {
                     Some(mut integers) => integers.next().map(|int| read(Value::Int(int))),
-                    None => Some(nodes.read_node(node, |node| read(node.value(offset)))),
+                    None => {
+                        nodes.record_read(node);
+                        Some(nodes.read_node(node, |node| read(node.value(offset))))
+                    }
                 }
             }
         }
@@ -336,6 +345,9 @@ impl List {
             {
                 integers.map(Value::Int).try_for_each(&mut visit)
             } else {
+                if let Repr::Quicklist(nodes) = &self.repr {
+                    nodes.record_read(node);
+                }
                 self.read_node(node, |node| scan_node(node, offset, end, &mut visit))
             };
             if flow.is_break() {

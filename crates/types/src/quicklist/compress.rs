@@ -19,7 +19,7 @@ use super::node::{Node, NodeRef, Plain};
 use super::{Quicklist, integers};
 use crate::codec;
 use crate::listpack::{Listpack, Value};
-use crate::node_compression::{END_DEPTH, NodeStats};
+use crate::node_compression::{END_DEPTH, NodeStats, ReadCount};
 
 /// Smaller nodes are not compressed.
 const NODE_BYTES_MIN: usize = 48;
@@ -106,7 +106,7 @@ impl Node {
     /// Returns an uncompressed copy of a compressed node, and `None` for any other node.
     #[inline]
     pub(super) fn decompressed(&self) -> Option<Self> {
-        let Self::Compressed { count, is_plain, data } = self.resident() else { return None };
+        let Self::Compressed { count, is_plain, data, .. } = self.resident() else { return None };
         Some(Self::from_compressed(*count, *is_plain, data))
     }
 
@@ -130,7 +130,7 @@ impl Node {
     pub(super) fn decompress(&mut self) {
         match self {
             Self::Packed { .. } | Self::Plain(_) => {}
-            Self::Compressed { count, is_plain, data } => {
+            Self::Compressed { count, is_plain, data, .. } => {
                 *self = Self::from_compressed(*count, *is_plain, data);
             }
             Self::Stored { .. } => self.discard_record(),
@@ -140,8 +140,9 @@ impl Node {
     /// Returns `true` if it has compressed the node.
     pub(super) fn compress_integers(&mut self) -> bool {
         let Self::Packed { count, entries } = self else { return false };
-        let (count, data) = (*count, Compressed::from_integers(entries));
-        data.map(|data| *self = Self::Compressed { count, is_plain: false, data }).is_some()
+        let (count, reads, data) =
+            (*count, ReadCount::default(), Compressed::from_integers(entries));
+        data.map(|data| *self = Self::Compressed { count, is_plain: false, reads, data }).is_some()
     }
 
     fn compress(&mut self) {
@@ -155,7 +156,8 @@ impl Node {
             Self::Compressed { .. } | Self::Stored { .. } => return,
         };
         if let Some(data) = compress(bytes) {
-            *self = Self::Compressed { count: self.len() as u32, is_plain, data };
+            let (count, reads) = (self.len() as u32, ReadCount::default());
+            *self = Self::Compressed { count, is_plain, reads, data };
         }
     }
 }

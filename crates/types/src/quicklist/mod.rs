@@ -207,6 +207,7 @@ impl Quicklist {
         copies: &'a mut NodeCopies,
     ) -> impl Iterator<Item = Value<'a>> {
         let ((first, offset), (last, _)) = (self.locate(range.start), self.locate(range.end - 1));
+        (first..=last).for_each(|node| self.record_read(node));
         let nodes = self.nodes.range(first..=last);
         copies.0 = nodes.clone().filter_map(Node::decompressed).collect();
         let mut copies = copies.0.iter();
@@ -550,7 +551,7 @@ impl Quicklist {
             let old_len = self.nodes.len();
             // One command must not decompress a whole list.
             let recompresses = removed > 0 && matches!(self.nodes[node], Node::Compressed { .. });
-            self.record_use(node);
+            self.record_read(node);
             removed += self.remove_value_in_node(node, &needle, max - removed, from_tail);
             if recompresses {
                 self.try_node(node);

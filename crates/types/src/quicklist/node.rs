@@ -3,6 +3,7 @@
 use super::compress::Compressed;
 use super::{ENTRY_OVERHEAD, NodeLimit};
 use crate::listpack::{Listpack, Needle, Value};
+use crate::node_compression::ReadCount;
 use crate::node_tiering::StoredNode;
 use crate::thin::{Format, Thin};
 
@@ -20,6 +21,7 @@ pub(super) enum Node {
     Compressed {
         count: u32,
         is_plain: bool,
+        reads: ReadCount,
         data: Compressed,
     },
     /// Any other node, with a record on the SSD tier.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::Quicklist;
 use super::compress::Compressed;
 use super::node::Node;
-use crate::node_compression::{self, CompressibleNodes, END_DEPTH, NODE_BYTES_MAX};
+use crate::node_compression::{self, CompressibleNodes, END_DEPTH, InteriorUse, NODE_BYTES_MAX};
 
 /// The most nodes that one step passes without trying them.
 const STEP_NODES: usize = 4096;
@@ -22,11 +22,13 @@ pub(super) struct Pending {
     node_bytes_max: usize,
     /// See [`CompressibleNodes::pending_for_ms`]. 0 if there is no such time.
     since_ms: AtomicU64,
+    usage: InteriorUse<usize>,
 }
 
 impl Clone for Pending {
     fn clone(&self) -> Self {
-        Self { is_tried: self.is_tried.clone(), since_ms: AtomicU64::new(0), ..*self }
+        let (since_ms, usage) = Default::default();
+        Self { is_tried: self.is_tried.clone(), since_ms, usage, ..*self }
     }
 }
 
@@ -67,7 +69,26 @@ impl Quicklist {
         if let Some(pending) = self.pending.as_ref().filter(|_| self.inner_nodes().contains(&node))
         {
             pending.since_ms.store(0, Ordering::Relaxed);
+            pending.usage.record();
         }
+    }
+
+    /// Like [`Quicklist::record_use`], for a command that reads the contents of the node.
+    #[inline]
+    pub(crate) fn record_read(&self, node: usize) {
+        let Some(pending) = &self.pending else { return };
+        self.record_use(node);
+        if let Node::Compressed { reads, .. } = &self.nodes[node] {
+            reads.add();
+            if reads.is_hot() {
+                pending.usage.add_hot(node);
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_hot_nodes(&self) -> bool {
+        self.pending.as_ref().is_some_and(|it| it.usage.has_hot())
     }
 
     /// Tries to compress a node if it is pending.
@@ -109,9 +130,25 @@ impl CompressibleNodes for Quicklist {
         let index = (start..end).find(|index| !pending.is_tried[*index]).unwrap_or(end - 1);
         pending.cursor = index + 1;
         self.try_node(index);
-        if self.pending_bytes() == 0 {
-            self.record_use(index);
+        if let (0, Some(pending)) = (self.pending_bytes(), &mut self.pending) {
+            *pending.since_ms.get_mut() = 0;
         }
+    }
+
+    fn is_interior_in_use(&mut self, now_ms: u64, period_ms: u64) -> bool {
+        self.pending.as_mut().is_some_and(|it| it.usage.is_recent(now_ms, period_ms))
+    }
+
+    fn expand_hot_node(&mut self) -> Option<usize> {
+        let index = self.pending.as_mut()?.usage.take_hot()?;
+        let Some(node @ Node::Compressed { .. }) = self.nodes.get_mut(index) else {
+            return Some(0);
+        };
+        let before = node.heap_bytes();
+        node.decompress();
+        let growth = node.heap_bytes().saturating_sub(before);
+        self.update_compression(index..index + 1, self.nodes.len());
+        Some(growth)
     }
 
     fn set_pending(&mut self, is_pending: bool) {

@@ -99,7 +99,7 @@ impl Quicklist {
             self.nodes_from(from),
             |(_, node)| node.stored(),
             |loader, (index, node), copy| {
-                self.record_use(index);
+                self.record_read(index);
                 let step = copy.as_ref().unwrap_or(node).read(|node| visit(index, node));
                 if let (Some(stored), Some(copy), true) = (node.stored(), copy, step.should_load) {
                     loader.keep(stored, copy)?;

@@ -11,14 +11,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use tsubame_base::sys::defrag::Defrag;
-use tsubame_base::sys::{TemporaryMemory, size_class};
+use tsubame_base::sys::{TemporaryMemory, kind, size_class};
 
 use super::entries::Entries;
 use super::id::StreamId;
-use super::node::Node;
+use super::node::{Node, NodeRef};
 use super::slot::{NodeSlot, hash_ids};
 use crate::codec;
-use crate::node_compression::{self, CompressibleNodes, END_DEPTH, NODE_BYTES_MAX, NodeStats};
+use crate::node_compression::{
+    self, CompressibleNodes, END_DEPTH, InteriorUse, NODE_BYTES_MAX, NodeStats, ReadCount,
+};
 
 /// The most nodes that one step passes without trying them.
 const STEP_NODES: usize = 256;
@@ -35,9 +37,12 @@ const CACHE_BYTES_MAX: usize = 256 << 10;
 
 static NEXT_SERIAL: AtomicU64 = AtomicU64::new(0);
 
+/// A decoded node, with the serial number of its payload and the accounting of its memory.
+type CachedNode = (u64, Rc<Node>, TemporaryMemory<kind::Buffers>);
+
 thread_local! {
     /// The most recently used node comes last.
-    static CACHE: RefCell<Vec<(u64, Rc<Node>, TemporaryMemory)>> = const { RefCell::new(Vec::new()) };
+    static CACHE: RefCell<Vec<CachedNode>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A payload, and what trimming must know about its node.
@@ -47,6 +52,8 @@ pub(super) struct CompressedNode {
     prefix: Option<Arc<Vec<u8>>>,
     /// Identifies the contents in the caches.
     serial: u64,
+    /// The reads that have missed a cache.
+    reads: ReadCount,
     pub(super) last_id: StreamId,
     pub(super) live_ids_hash: u64,
     pub(super) live_count: u32,
@@ -65,6 +72,7 @@ pub(super) struct Pending {
     prefix: Weak<Vec<u8>>,
     /// The nodes that have been tried with that prefix.
     prefix_uses: usize,
+    usage: InteriorUse<StreamId>,
 }
 
 impl CompressedNode {
@@ -75,6 +83,7 @@ impl CompressedNode {
             payload: payload[..].to_vec(),
             prefix,
             serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
+            reads: ReadCount::default(),
             last_id: node.last_id(first),
             live_ids_hash: hash_ids(node.offsets(first).map(|(_, id)| id)),
             live_count: node.live_count() as u32,
@@ -97,6 +106,7 @@ impl CompressedNode {
                 cache[at..].rotate_left(1);
                 return node;
             }
+            self.reads.add();
             let node = Rc::new(self.decompress());
             let mut bytes = node.heap_bytes();
             let kept = cache.iter().rev().take(CACHE_NODES_MAX - 1).take_while(|it| {
@@ -129,7 +139,8 @@ impl CompressedNode {
 impl Clone for CompressedNode {
     fn clone(&self) -> Self {
         self.count(1);
-        Self { payload: self.payload.clone(), prefix: self.prefix.clone(), ..*self }
+        let reads = self.reads.clone();
+        Self { payload: self.payload.clone(), prefix: self.prefix.clone(), reads, ..*self }
     }
 }
 
@@ -158,7 +169,25 @@ impl Entries {
             && self.nodes.keys().next() != Some(&first)
         {
             pending.add(first, &self.nodes[&first]);
+            pending.usage.record();
         }
+    }
+
+    /// Returns the node at `first` for a command that reads its entries.
+    #[inline]
+    pub(super) fn read_node<'a>(&self, first: StreamId, slot: &'a NodeSlot) -> NodeRef<'a> {
+        if let (NodeSlot::Compressed(node), Some(pending)) = (slot, &self.pending)
+            && node.reads.is_hot()
+        {
+            pending.usage.add_hot(first);
+        }
+        slot.node()
+    }
+
+    /// Returns `true` if [`CompressibleNodes::expand_hot_node`] has work.
+    #[inline]
+    pub fn has_hot_nodes(&self) -> bool {
+        self.pending.as_ref().is_some_and(|it| it.usage.has_hot())
     }
 
     /// Returns the prefix for the node at `first`.
@@ -225,6 +254,21 @@ impl CompressibleNodes for Entries {
             let nodes = if is_pending { self.nodes.len() } else { 0 };
             (pending.from, pending.nodes, pending.since_ms) = (StreamId::ZERO, nodes, None);
         }
+    }
+
+    fn is_interior_in_use(&mut self, now_ms: u64, period_ms: u64) -> bool {
+        self.pending.as_mut().is_some_and(|it| it.usage.is_recent(now_ms, period_ms))
+    }
+
+    fn expand_hot_node(&mut self) -> Option<usize> {
+        let first = self.pending.as_mut()?.usage.take_hot()?;
+        let Some(slot @ NodeSlot::Compressed(_)) = self.nodes.get_mut(&first) else {
+            return Some(0);
+        };
+        let before = slot.heap_bytes();
+        let growth = slot.node_mut().heap_bytes().saturating_sub(before);
+        self.record_changed_node(first);
+        Some(growth)
     }
 
     fn pending_for_ms(&mut self, now_ms: u64) -> u64 {

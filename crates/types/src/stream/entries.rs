@@ -184,14 +184,14 @@ impl Entries {
     /// Returns the entries with IDs in `from..=to`.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
         self.slots(from, to)
-            .flat_map(move |(first, slot)| slot.node().entries_from(first, from))
+            .flat_map(move |(first, slot)| self.read_node(first, slot).entries_from(first, from))
             .take_while(move |entry| entry.id <= to)
     }
 
     /// Returns the entries with IDs in `from..=to`, in reverse order.
     pub fn range_rev(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
         self.slots_rev(from, to)
-            .flat_map(move |(first, slot)| slot.node().entries_until(first, to))
+            .flat_map(move |(first, slot)| self.read_node(first, slot).entries_until(first, to))
             .take_while(move |entry| entry.id >= from)
     }
 

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use tsubame_config::Choice;
-use tsubame_storage::keyspace::{EvictionScope, TemplateStats};
+use tsubame_storage::keyspace::{DbFilter, EvictionScope, TemplateStats};
 use tsubame_storage::stats::human_bytes;
 use tsubame_types::node_compression::NodeStats;
 
@@ -57,7 +57,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     let policy = out.db.map_or(config.maxmemory_policy.get(), |db| config.eviction_policy(db));
     out.field("maxmemory_policy", policy.word());
     if config.database_limits.is_set() {
-        let scope = EvictionScope::new(&server.engine.store, None);
+        let scope = EvictionScope::new(&server.engine.store, DbFilter::All);
         out.field("evictable_databases", scope.eligible_dbs(&server.engine.store).count());
     }
     write_ratio(out, "allocator_frag", used.allocated + used.fragmented, used.allocated);
@@ -68,7 +68,8 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("mem_fragmentation_bytes", used.rss as i64 - used.allocated as i64);
     let log = OplogMemory::from_server(server);
     let temporary = used.allocated.saturating_sub(server.memory.accounting.counted());
-    out.field("mem_not_counted_for_evict", log.replicas + log.aof + temporary);
+    let clients = server.uncounted_client_bytes();
+    out.field("mem_not_counted_for_evict", log.replicas + log.aof + clients + temporary);
     out.field("mem_replication_backlog", log.backlog);
     out.field("mem_total_replication_buffers", log.backlog + log.replicas);
     out.field("mem_replicas_repl_buffer", 0);
@@ -99,6 +100,17 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("hash_template_keys", hashes.hashes);
     out.field("hash_template_saved_bytes", hashes.saved_bytes);
     out.field("cgroup_memory_limit", CGROUP_BYTES.unwrap_or(0));
+    let others = [
+        ("jobs", server.memory.accounting.scratch_bytes()),
+        ("lua", vm + function_vm as u64),
+        ("log", log.replicas + log.aof),
+        ("clients", clients),
+    ];
+    for (name, bytes) in tsubame_base::sys::temporary::totals().chain(others) {
+        out.text.push_str("mem_temporary_");
+        out.field(name, bytes);
+    }
+    out.field("reply_budget", server.reply_budget());
 }
 
 /// The memory of the operation log in bytes, attributed to its consumers.

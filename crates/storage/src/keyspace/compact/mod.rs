@@ -12,14 +12,14 @@ mod training;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_config::Config;
 use tsubame_types::node_compression::NodeStats;
 
 pub(super) use self::dictionary::Dictionary;
 pub(super) use self::pending::PendingBytes;
 pub(super) use self::sweep::Lap;
-pub use self::sweep::{Sweep, SweepPosition, SweepStep};
+pub use self::sweep::{Depth, Sweep, SweepPosition, SweepStep};
 pub(super) use self::template::Template;
 pub use self::template::TemplateStats;
 pub(super) use self::training::Attempt;
@@ -27,7 +27,7 @@ use self::training::Dictionaries;
 pub use self::training::{CompressionStats, Compressor, Urgency};
 use super::entry::{Entry, KeyRef, Occasion};
 use super::key::Key;
-use super::obj::ObjType;
+use super::obj::{Obj, ObjType};
 use super::store::Store;
 use super::view::Keyspace;
 
@@ -51,7 +51,7 @@ pub struct Compaction {
     pub hot_entries: AtomicU64,
     /// The growth of those entries, as far as it does not count towards `maxmemory` yet.
     uncounted_bytes: AtomicU64,
-    uncounted: TemporaryMemory,
+    uncounted: TemporaryMemory<kind::Compaction>,
 }
 
 impl Compaction {
@@ -120,6 +120,14 @@ impl Compaction {
         if is_compacted { Attempt::Compacted } else { attempt }
     }
 
+    fn add_read_growth(&self, bytes: usize) {
+        self.hot_entries.fetch_add(1, Ordering::Relaxed);
+        if self.memory_limit() > 0 {
+            self.uncounted.add(bytes as i64);
+            self.uncounted_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
+    }
+
     /// Lets up to `bytes` of the growth that reads have caused count towards `maxmemory`.
     #[inline]
     pub fn count_read_growth(&self, bytes: u64) {
@@ -152,15 +160,13 @@ impl Keyspace<'_> {
             && (!self.store.config.database_limits.is_set() || self.has_quota_to_expand())
     }
 
-    /// Near its quota, reads must not give a database work for the urgent sweep.
+    /// A quota counts the growth at once, so reads must not bring a database near it.
     #[cold]
     fn has_quota_to_expand(&self) -> bool {
         let (quota, totals) =
             (self.store.config.database_limits.get(self.db).quota, &self.store.totals);
         let (used, pending) = (totals.memory(self.db), totals.pending_bytes(self.db));
-        quota == 0
-            || used + pending / 2 < quota / 8 * 7
-            || used < quota && pending < quota / UNCOUNTED_DIVISOR
+        quota == 0 || used < quota / 8 * 7 || used < quota && pending < quota / UNCOUNTED_DIVISOR
     }
 
     /// Expands a compact entry in place, and returns it.
@@ -170,15 +176,35 @@ impl Keyspace<'_> {
         let mut entry = db.find_to_move(key)?;
         let before = entry.allocated_bytes();
         entry.expand();
-        compaction.hot_entries.fetch_add(1, Ordering::Relaxed);
-        if compaction.memory_limit() > 0 {
-            let growth = entry.allocated_bytes().saturating_sub(before);
-            compaction.uncounted.add(growth as i64);
-            compaction.uncounted_bytes.fetch_add(growth as u64, Ordering::Relaxed);
-        }
+        compaction.add_read_growth(entry.allocated_bytes().saturating_sub(before));
         drop(entry);
         db.close_entry(Some(key));
         Some(self.key_ref(self.db_for_key(self.db, key).find(key)?))
+    }
+
+    /// Decompresses the nodes of a list or stream that reads keep decompressing, while there is room.
+    /// [`Keyspace::read`] does this. A command that searches a value before it writes must call it.
+    #[inline(never)]
+    pub fn expand_hot_nodes(&mut self, key: &Key<'_>) {
+        let is_hot = |entry: &Entry| match entry.obj() {
+            Some(Obj::List(list)) => list.has_hot_nodes(),
+            Some(Obj::Stream(stream)) => stream.entries.has_hot_nodes(),
+            _ => false,
+        };
+        let compaction = &self.store.compaction;
+        while self.db_for_key(self.db, key).find(key).is_some_and(|it| is_hot(&it))
+            && self.may_expand_for_read()
+            && !self.is_locked(key.id())
+        {
+            let db = self.db_for_key_mut(self.db, key);
+            let growth = db
+                .find_to_move(key)
+                .and_then(|mut entry| entry.compressible_nodes()?.expand_hot_node());
+            db.close_entry(Some(key));
+            let Some(growth) = growth else { break };
+            db.close_charge(growth as i64);
+            compaction.add_read_growth(growth);
+        }
     }
 
     /// Reports the pending bytes of the value that was last looked up for writing, after its change.

@@ -26,9 +26,8 @@ const TRIED_BYTES_MIN: usize = 256;
 /// A lap leaves a value after this many nodes, because writes may keep adding more.
 const REPEATS_MAX: u16 = 16_384;
 
-/// The seconds without an access after which an entry is idle, for each kind of sweep.
-const BACKGROUND_IDLE_S: u32 = 10;
-const URGENT_IDLE_S: u32 = 2;
+/// The seconds without an access after which an entry is idle.
+const IDLE_S: u32 = 10;
 
 /// A list or stream that is in use is compressed if it has had this many pending bytes for that time.
 const BACKLOG_BYTES_MIN: usize = 1 << 20;
@@ -40,16 +39,24 @@ const EDITED_STRING_BYTES_MAX: usize = 4096;
 pub enum Sweep {
     /// Takes the entries that have been idle for some time.
     Background,
-    /// Runs when memory is short. Also takes the entries that have not been accessed since it last
-    /// passed them, as in the CLOCK algorithm.
+    /// Runs when memory is short.
     Urgent {
         /// It skips a database that has fewer pending bytes per 1,000 keys.
         density_min: u64,
-        /// It spares no entry for being in use.
-        takes_all: bool,
+        depth: Depth,
         /// It skips all databases but this one.
         only_db: Option<u16>,
     },
+}
+
+/// The entries that an urgent sweep takes besides the idle ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Depth {
+    /// Those that have not been accessed since they were created.
+    Unused,
+    /// Also those that have not been accessed since it last passed them, as in the CLOCK algorithm.
+    LeastRecent,
+    All,
 }
 
 /// The position of a sweep within a shard.
@@ -240,21 +247,27 @@ impl Visitor<'_, '_> {
 
     fn visit_nodes(&mut self, entry: &mut Entry, lap: &Lap) -> bool {
         // An access to a queue says nothing about its inner nodes.
-        let is_due = self.sweep != Sweep::Background
-            || self.store.compaction.is_forced
+        let is_due = self.store.compaction.is_forced
             || lap.repeats > 0
-            || self.clock.is_idle_for(entry.access(), BACKGROUND_IDLE_S);
+            || self.clock.is_idle_for(entry.access(), IDLE_S);
         let Some(nodes) = entry.compressible_nodes() else { return false };
         if lap.retries_nodes && lap.repeats == 0 {
             nodes.set_pending(true);
         }
-        let (bytes, idle_ms) = (nodes.pending_bytes(), u64::from(BACKGROUND_IDLE_S) * 1000);
+        let (bytes, idle_ms) = (nodes.pending_bytes(), u64::from(IDLE_S) * 1000);
         if bytes == 0 {
             return false;
         } else if !self.store.compresses_nodes() {
             nodes.set_pending(false);
         } else if is_due
-            || bytes >= BACKLOG_BYTES_MIN && nodes.pending_for_ms(self.now_ms) >= idle_ms
+            || match self.sweep {
+                Sweep::Background => {
+                    bytes >= BACKLOG_BYTES_MIN && nodes.pending_for_ms(self.now_ms) >= idle_ms
+                }
+                Sweep::Urgent { depth, .. } => {
+                    depth != Depth::Unused || !nodes.is_interior_in_use(self.now_ms, idle_ms)
+                }
+            }
         {
             nodes.compress_step();
         } else {
@@ -271,13 +284,14 @@ impl Visitor<'_, '_> {
     }
 
     fn is_idle(&self, entry: &mut Entry) -> bool {
-        let is_idle_for = |seconds| self.clock.is_idle_for(entry.access(), seconds);
-        match (self.sweep, self.clock.sees_reads()) {
-            (Sweep::Background, true) => is_idle_for(BACKGROUND_IDLE_S),
-            (Sweep::Background, false) => is_idle_for(BACKGROUND_IDLE_S) && entry.mark_idle(),
-            (Sweep::Urgent { takes_all, .. }, sees_reads) => {
-                takes_all || sees_reads && is_idle_for(URGENT_IDLE_S) || entry.mark_idle()
-            }
+        let (is_old, sees_reads) =
+            (self.clock.is_idle_for(entry.access(), IDLE_S), self.clock.sees_reads());
+        match self.sweep {
+            Sweep::Background => is_old && (sees_reads || entry.mark_idle()),
+            Sweep::Urgent { depth: Depth::All, .. } => true,
+            Sweep::Urgent { .. } if is_old && sees_reads => true,
+            Sweep::Urgent { depth: Depth::Unused, .. } => entry.is_idle(),
+            Sweep::Urgent { depth: Depth::LeastRecent, .. } => entry.mark_idle(),
         }
     }
 }

@@ -2,7 +2,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use tsubame_types::Limits;
 use tsubame_types::hash::{Hash, Ttl};
-use tsubame_types::listpack::{Listpack, Positions};
+use tsubame_types::listpack::{Listpack, Positions, Value};
 use tsubame_types::set::Set;
 
 use super::*;
@@ -63,7 +63,7 @@ fn forced() -> Compaction {
 proptest! {
     #[test]
     fn hashes_keep_their_fields_and_expiry_times(
-        fields in vec((0..20u8, 0..140usize, proptest::option::weighted(0.2, 1..4u64)), 1..9),
+        fields in vec((0..20u8, prop_oneof![8 => 0..140usize, 1 => 2000..9000usize], proptest::option::weighted(0.2, 1..4u64)), 1..9),
         is_uniform: bool,
     ) {
         static COMPACTION: std::sync::LazyLock<Compaction> = std::sync::LazyLock::new(|| {
@@ -75,7 +75,7 @@ proptest! {
         let name = |n: u8| format!("{}{n}", if n < 3 { "" } else { "field:" }).into_bytes();
         for (n, len, expiry) in &fields {
             let ttl = if is_uniform { fields[0].2 } else { *expiry }.map_or(Ttl::Clear, |it| Ttl::At(it << 46));
-            hash.set(&name(*n), &record(1, *len)[..*len], ttl, &limits, 0);
+            hash.set(&name(*n), &record(1, *len).repeat(70)[..*len], ttl, &limits, 0);
         }
         let contents = |hash: &Hash| {
             let mut all = Vec::from_iter(hash.iter_all().map(|it| (it.0.to_vec(), it.1.to_vec(), it.2)));
@@ -269,4 +269,21 @@ fn increment_of_an_idle_hash_equals_that_of_an_expanded_one() {
         assert_eq!(entry.increment_compact_field(field, &limits, second * 1000), None, "{name}");
         assert!(entry.is_compact() && payload(entry) == payload(&model));
     }
+}
+
+#[test]
+fn short_field_is_read_without_decompressing_a_long_one() {
+    let (compaction, page) = (forced(), record(0, 1).repeat(100));
+    train(&compaction, 0);
+    let (mut hash, limits) = (Hash::new(), Limits::from_config(&Config::default()).hash);
+    hash.set(b"page", &page, Ttl::Clear, &limits, 0);
+    hash.set(b"etag", b"abc", Ttl::Clear, &limits, 0);
+    let mut entry = Entry::object(b"k", Obj::Hash(hash), None);
+    compaction.compact(&mut entry, &mut compaction.compressor(Urgency::Low));
+    assert!(entry.size() < page.len() / 2);
+    let view = KeyRef::from(&entry).hash().expect("it is a hash");
+    let Some(Value::Str(etag)) = view.get(b"etag", 0) else { panic!("expected a string") };
+    let start = entry.key_bytes().as_ptr().addr();
+    assert!(etag == b"abc" && (start..start + entry.size()).contains(&etag.as_ptr().addr()));
+    assert_eq!(view.get(b"page", 0).map(|it| it.to_vec()), Some(page));
 }

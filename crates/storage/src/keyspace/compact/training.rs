@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 
 use parking_lot::Mutex;
-use tsubame_base::sys::{TemporaryMemory, monotonic_ms, os};
+use tsubame_base::sys::{TemporaryMemory, kind, monotonic_ms, os};
 use tsubame_types::codec::looks_random;
 use tsubame_types::table::hash_bytes;
 
@@ -81,7 +81,7 @@ struct Samples {
     keys: HashSet<u64>,
     /// The length of `bytes` at the last tick.
     checked_len: usize,
-    memory: TemporaryMemory,
+    memory: TemporaryMemory<kind::Compaction>,
 }
 
 /// The state of compression with dictionaries.

@@ -4,6 +4,7 @@
 //! ```text
 //!   header │ expiry? │ key │ read time:5 encoding:3 │ options? │ parts │ payload
 //!   parts = template address:48? │ dictionary address:48? │ earliest field expiry:64?
+//!           │ (length:16 │ summary)?
 //! ```
 //!
 //! The *options* say which parts exist. Only [`Encoding::Fields`] stores them; the other encodings
@@ -55,6 +56,7 @@ pub(super) const IS_TABLE: u8 = 16;
 pub(super) const IS_COMPRESSIBLE: u8 = 32;
 /// An attempt to do that has failed.
 const IS_REJECTED: u8 = 64;
+const HAS_SUMMARY: u8 = 128;
 
 /// The meaning of the payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,11 +90,13 @@ const ENCODINGS: [Encoding; 8] = [
 #[derive(Clone, Copy)]
 pub(super) struct Parts<'a> {
     pub(super) encoding: Encoding,
-    /// When an entry is built, the three options for the parts are derived from those.
+    /// When an entry is built, the four options for the parts are derived from those.
     pub(super) options: u8,
     pub(super) template: Option<Shared<'a, Template>>,
     pub(super) dictionary: Option<Shared<'a, Dictionary>>,
     pub(super) field_expiry_ms: Option<u64>,
+    /// The short values of a compressed hash, or nothing. See [`compact_hash`].
+    pub(super) summary: &'a [u8],
     pub(super) payload: &'a [u8],
 }
 
@@ -187,6 +191,8 @@ impl Entry {
     /// Compresses a string or a compact hash if that saves a fifth of the entry.
     pub(in crate::keyspace) fn compress(&mut self, compressor: &mut Compressor<'_>) -> Attempt {
         let compress = |parts: Parts<'_>| {
+            let summary = compact_hash::summarize(parts);
+            let parts = Parts { summary: &summary, ..parts };
             let overhead = parts.len() - parts.payload.len() + ADDRESS_BYTES;
             let is_smaller =
                 |len| 5 * self.allocated_with(overhead + len) <= 4 * self.allocated_bytes();
@@ -414,6 +420,10 @@ impl Entry {
         parts.template.inspect(|it| write(&it.to_bytes()));
         parts.dictionary.inspect(|it| write(&it.to_bytes()));
         parts.field_expiry_ms.inspect(|it| write(&it.to_le_bytes()));
+        if !parts.summary.is_empty() {
+            write(&(parts.summary.len() as u16).to_le_bytes());
+            write(parts.summary);
+        }
         write(parts.payload);
         parts.retain();
         entry
@@ -456,7 +466,9 @@ impl Entry {
         // SAFETY: as above.
         let dictionary = read(HAS_DICTIONARY, ADDRESS_BYTES).map(|it| unsafe { Shared::at(it) });
         let field_expiry_ms = read(HAS_FIELD_EXPIRY, size_of::<u64>());
-        Parts { encoding, options, template, dictionary, field_expiry_ms, payload: rest }
+        let summary_len = read(HAS_SUMMARY, size_of::<u16>()).unwrap_or(0);
+        let (summary, payload) = rest.split_at(summary_len as usize);
+        Parts { encoding, options, template, dictionary, field_expiry_ms, summary, payload }
     }
 }
 
@@ -471,13 +483,14 @@ impl Encoding {
 }
 
 impl<'a> Parts<'a> {
-    fn new(encoding: Encoding, payload: &'a [u8]) -> Self {
+    pub(super) fn new(encoding: Encoding, payload: &'a [u8]) -> Self {
         Self {
             encoding,
             options: 0,
             template: None,
             dictionary: None,
             field_expiry_ms: None,
+            summary: &[],
             payload,
         }
     }
@@ -497,10 +510,11 @@ impl<'a> Parts<'a> {
     }
 
     fn all_options(self) -> u8 {
-        self.options & !(HAS_TEMPLATE | HAS_DICTIONARY | HAS_FIELD_EXPIRY)
+        self.options & !(HAS_TEMPLATE | HAS_DICTIONARY | HAS_FIELD_EXPIRY | HAS_SUMMARY)
             | self.template.map_or(0, |_| HAS_TEMPLATE)
             | self.dictionary.map_or(0, |_| HAS_DICTIONARY)
             | self.field_expiry_ms.map_or(0, |_| HAS_FIELD_EXPIRY)
+            | if self.summary.is_empty() { 0 } else { HAS_SUMMARY }
     }
 
     /// Returns the encoded size in bytes.
@@ -509,6 +523,7 @@ impl<'a> Parts<'a> {
             + self.template.map_or(0, |_| ADDRESS_BYTES)
             + self.dictionary.map_or(0, |_| ADDRESS_BYTES)
             + self.field_expiry_ms.map_or(0, |_| size_of::<u64>())
+            + if self.summary.is_empty() { 0 } else { size_of::<u16>() + self.summary.len() }
             + self.payload.len()
     }
 

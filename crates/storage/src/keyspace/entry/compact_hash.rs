@@ -8,8 +8,12 @@
 //!
 //! An offset is in milliseconds from the earliest expiry time, or -1 for a field without one. A
 //! listpack keeps its order. A table has none, so its fields are sorted to find their template.
+//!
+//! A large compressed hash also has a *summary*: an uncompressed copy of the payload in which the long
+//! values are empty. Its short fields can then be read without decompressing anything.
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use tsubame_types::hash::{FieldTable, Hash, HashLimits};
@@ -37,16 +41,20 @@ const TABLE_OVERHEAD_BYTES: (usize, usize) = (160, 16);
 /// must stay cheap. This depends on the contents, because a restart can change the encoding.
 const SHORT_VALUE_BYTES_MAX: usize = 64;
 
+/// A payload has a summary from this size on, if that takes at most 1/N of it.
+const SUMMARIZED_BYTES_MIN: usize = 2048;
+const SUMMARY_DIVISOR: usize = 16;
+
 /// A hash in either form, for commands that read single fields.
 pub enum HashRef<'a> {
     Expanded(&'a Hash),
     Compact(CompactHash<'a>),
 }
 
-/// A compact hash without compression.
+/// A compact hash, which is decompressed when that is first needed.
 pub struct CompactHash<'a> {
     parts: Parts<'a>,
-    text: Cow<'a, [u8]>,
+    text: OnceCell<Cow<'a, [u8]>>,
 }
 
 /// A hash that is about to become compact.
@@ -133,46 +141,69 @@ impl HashRef<'_> {
 
 impl<'a> CompactHash<'a> {
     pub(super) fn new(parts: Parts<'a>) -> Self {
-        Self { parts, text: parts.text() }
+        Self { parts, text: OnceCell::new() }
     }
 
     pub(super) fn expand(&self) -> Hash {
         if self.parts.options & IS_TABLE == 0 {
             self.prefetch();
             return Hash::Listpack(match self.names() {
-                Some(names) => Listpack::from_stripped_pairs(names.0, &self.text),
-                None => Listpack::from_stripped(&self.text),
+                Some(names) => Listpack::from_stripped_pairs(names.0, self.text()),
+                None => Listpack::from_stripped(self.text()),
             });
         }
         let (mut table, mut digits) = (Box::<FieldTable>::default(), [itoa::Buffer::new(); 2]);
         let [name_digits, value_digits] = &mut digits;
-        for (name, value, expiry) in self.fields() {
+        for (name, value, expiry) in self.fields(self.text()) {
             table.push(name.bytes(name_digits), value.bytes(value_digits), expiry);
         }
         Hash::Table(table)
     }
 
     fn get(&self, name: &[u8], now_ms: u64) -> Option<Value<'_>> {
-        let needle = Needle::new(name);
-        self.prefetch();
-        if let (Some(mut names), None) = (self.names(), self.parts.field_expiry_ms) {
-            return Stripped(&self.text).nth(names.position(|it| needle.matches(it))?);
+        let (needle, summary) = (Needle::new(name), self.parts.summary);
+        if !summary.is_empty()
+            && let found @ (None | Some(Value::Int(_) | Value::Str([_, ..]))) =
+                self.find(summary, &needle, now_ms)
+        {
+            return found;
         }
-        let (_, value, expiry) = self.fields().find(|field| needle.matches(field.0))?;
+        self.prefetch();
+        self.find(self.text(), &needle, now_ms)
+    }
+
+    /// Searches the payload or the summary.
+    #[inline]
+    fn find<'t>(&'t self, text: &'t [u8], needle: &Needle<'_>, now_ms: u64) -> Option<Value<'t>> {
+        if let (Some(mut names), None) = (self.names(), self.parts.field_expiry_ms) {
+            return Stripped(text).nth(names.position(|it| needle.matches(it))?);
+        }
+        let (_, value, expiry) = self.fields(text).find(|field| needle.matches(field.0))?;
         expiry.is_none_or(|at| at > now_ms).then_some(value)
+    }
+
+    #[inline]
+    fn text(&self) -> &[u8] {
+        if self.parts.dictionary.is_none() {
+            return self.parts.payload;
+        }
+        self.text.get_or_init(|| self.parts.text())
     }
 
     /// An idle value is not in the CPU's cache, and each entry leads to the next.
     fn prefetch(&self) {
-        self.text.chunks(64).for_each(|line| prefetch_line(line.as_ptr()));
+        self.parts.payload.chunks(64).for_each(|line| prefetch_line(line.as_ptr()));
     }
 
     fn names(&self) -> Option<Stripped<'a>> {
         self.parts.template.map(|template| Stripped(template.get().names()))
     }
 
-    fn fields(&self) -> impl Iterator<Item = (Value<'_>, Value<'_>, Option<u64>)> {
-        let (mut names, mut items) = (self.names(), Stripped(&self.text));
+    fn fields<'t>(
+        &'t self,
+        text: &'t [u8],
+    ) -> impl Iterator<Item = (Value<'t>, Value<'t>, Option<u64>)> {
+        let (mut names, mut items): (Option<Stripped<'t>>, _) = (self.names(), Stripped(text));
         let Parts { options, field_expiry_ms, .. } = self.parts;
         std::iter::from_fn(move || {
             let (name, value) = (names.as_mut().unwrap_or(&mut items).next()?, items.next()?);
@@ -209,8 +240,7 @@ impl Entry {
             (0, Some(_)) => Encoding::HashValues,
             _ => Encoding::Fields,
         };
-        let parts =
-            Parts { encoding, options, template, dictionary: None, field_expiry_ms, payload };
+        let parts = Parts { options, template, field_expiry_ms, ..Parts::new(encoding, payload) };
         self.set_if_smaller(parts, occasion)
     }
 }
@@ -222,7 +252,6 @@ impl Encoded {
             return None;
         }
         let payload = pack.strip(if template.is_some() { Positions::Odd } else { Positions::All });
-        let is_long = |it| matches!(it, Value::Str(text) if text.len() > SHORT_VALUE_BYTES_MAX);
         let options = if Stripped(&payload).any(is_long) { IS_COMPRESSIBLE } else { 0 };
         (template.is_some() || options != 0 || pack.bytes() <= COLLECTION_BYTES_MAX)
             .then_some(Self { options, template, field_expiry_ms: None, payload })
@@ -256,6 +285,27 @@ impl Encoded {
         let payload = items.finish().strip(Positions::All);
         Some(Self { options, template, field_expiry_ms, payload })
     }
+}
+
+/// Returns the summary for an uncompressed value, or nothing if it needs none.
+pub(super) fn summarize(parts: Parts<'_>) -> Vec<u8> {
+    if parts.encoding != Encoding::Fields || parts.payload.len() < SUMMARIZED_BYTES_MIN {
+        return Vec::new();
+    }
+    let value_index = usize::from(parts.template.is_none());
+    let stride = value_index + 1 + usize::from(parts.options & HAS_EXPIRY_OFFSETS != 0);
+    let (mut items, mut has_short_value) = (Builder::with_capacity(SUMMARIZED_BYTES_MIN), false);
+    for (index, item) in Stripped(parts.payload).enumerate() {
+        let is_value = index % stride == value_index;
+        has_short_value |= is_value && !is_long(item);
+        items.push_value(if is_value && is_long(item) { Value::Str(&[]) } else { item });
+    }
+    let is_useful = has_short_value && items.bytes() <= parts.payload.len() / SUMMARY_DIVISOR;
+    if is_useful { items.finish().strip(Positions::All) } else { Vec::new() }
+}
+
+fn is_long(value: Value<'_>) -> bool {
+    matches!(value, Value::Str(text) if text.len() > SHORT_VALUE_BYTES_MAX)
 }
 
 /// See [`Entry::pending_bytes`].

@@ -9,8 +9,8 @@ use tsubame_types::stream::{
     Field, RefPolicy, Stream, StreamId, StreamMetadata, StreamNodeLimits, TrimOptions, TrimStrategy,
 };
 
-use crate::server::Server;
-use crate::server::command::{CommandError, CommandResult};
+use super::Server;
+use super::command::{CommandError, CommandResult};
 
 /// The stream is measured each time that it has grown by 1/N of `maxbytes`, or that 1/N of its entries
 /// have changed.
@@ -21,11 +21,7 @@ const MEASUREMENT_DIVISOR: u64 = 64;
 const MEASURED_NODES: usize = 1024;
 const SAMPLE_DIVISOR: usize = 32;
 
-/// Streams leave 1/N of `maxmemory` free when they borrow memory, for the writes until the next
-/// measurement.
-const FREE_MEMORY_DIVISOR: u64 = 16;
-
-/// With tiered storage, they stay this percentage of the device below the level at which keys are
+/// With tiered storage, streams stay this percentage of the device below the level at which keys are
 /// evicted.
 const FREE_DEVICE_PERCENT: u64 = 2;
 
@@ -69,12 +65,9 @@ pub fn append<'r>(
     });
     let mut len_max = limits.len;
     if must_measure {
-        // Only the cron returns memory that other keys need. Within a round of requests, the figure for
-        // the free memory can still include what the stream has just borrowed.
-        let kept = outboxes.with(db, key.bytes, |outbox| outbox.borrowed_bytes());
-        let fit = Fit::new(server, stream, measure(server, stream), limits, kept);
-        outboxes.with(db, key.bytes, |outbox| fit.record(outbox));
-        len_max = fit.len_max;
+        let size = measure(server, stream);
+        outboxes.with(db, key.bytes, |outbox| outbox.stats.measurement = size);
+        len_max = allowed_len(server, stream, size, limits);
     }
     let is_too_long = stream.entries.metadata().len > len_max;
     if ks.is_logged() {
@@ -96,8 +89,8 @@ pub fn append<'r>(
 }
 
 /// Updates the statistics of a stream, whose shard must be latched. With `may_write`, it also protects
-/// one that a consumer has created, and returns the memory that it should no longer have.
-pub(super) fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may_write: bool) {
+/// one that a consumer has created, and trims it to its limits.
+pub fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may_write: bool) {
     if ks.is_locked(key.id()) {
         return;
     }
@@ -108,24 +101,20 @@ pub(super) fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may
         });
     };
     let Some(found) = ks.peek_shared(key).filter(|found| found.kind() == ObjType::Stream) else {
-        outboxes.with(db, key.bytes, |outbox| outbox.set_borrowed_bytes(0));
         return set_lag((0, 0, 0));
     };
     // A stream on the SSD has not changed.
     if let Some(Obj::Stream(stream)) = (!found.is_stub()).then(|| found.obj()).flatten() {
         set_lag(measure_lag(stream, ks.now_ms));
         if let Some(limits) = server.config.feed_stream_limits(db, key.bytes) {
-            let last = outboxes.with(db, key.bytes, |outbox| outbox.stats.measurement);
-            let size = if is_current(last, stream) { last } else { measure(server, stream) };
-            let fit = Fit::new(server, stream, size, limits, 0);
-            outboxes.with(db, key.bytes, |outbox| fit.record(outbox));
+            let len_max = allowed_len(server, stream, recent_size(server, db, key, stream), limits);
             // With tiered storage, a trim removes only whole nodes.
-            let slack = if ks.store.is_tiered() { fit.len_max / MEASUREMENT_DIVISOR } else { 0 };
+            let slack = if ks.store.is_tiered() { len_max / MEASUREMENT_DIVISOR } else { 0 };
             // Each group can keep an equal part of the pending IDs.
             let pending_max = (pending_count(stream) > limits.pending)
                 .then(|| limits.pending as usize / stream.groups.len());
-            if may_write && stream.entries.metadata().len > fit.len_max + slack {
-                trim(server, ks, key, fit.len_max);
+            if may_write && stream.entries.metadata().len > len_max + slack {
+                trim(server, ks, key, len_max);
             }
             if may_write && let Some(pending_max) = pending_max {
                 release_pending(ks, key, pending_max);
@@ -135,6 +124,55 @@ pub(super) fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may
     if may_write {
         bless(ks, key);
     }
+}
+
+/// Returns `true` if a stream was larger than its share when it was last measured. Needs no latch.
+pub fn exceeds_share(server: &Server, db: u16, key: &Key<'_>) -> bool {
+    let size = server.engine.store.outboxes.with(db, key.bytes, |it| it.stats.measurement);
+    server.config.feed_stream_limits(db, key.bytes).is_some_and(|limits| size.bytes > limits.bytes)
+}
+
+/// Trims about `bytes` from a stream, whose shard must be latched: the entries that all consumer groups
+/// have acknowledged or, with `takes_unread`, any beyond its share. Returns `false` if it has none.
+pub fn release(
+    server: &Server,
+    ks: &mut Keyspace<'_>,
+    key: &Key<'_>,
+    bytes: u64,
+    takes_unread: bool,
+) -> bool {
+    let (db, outboxes) = (ks.db, &server.engine.store.outboxes);
+    let found = ks.peek_shared(key).filter(|found| found.kind() == ObjType::Stream);
+    let (Some(Obj::Stream(stream)), Some(limits)) =
+        (found.and_then(|it| it.obj()), server.config.feed_stream_limits(db, key.bytes))
+    else {
+        return false;
+    };
+    let (size, metadata) = (recent_size(server, db, key, stream), stream.entries.metadata());
+    // Each step is short, and no stream is emptied for a shortage that another one can end.
+    let step_bytes = bytes.min(limits.bytes / MEASUREMENT_DIVISOR).max(1);
+    let wanted_len = metadata.len.saturating_sub(fitting_len(size, step_bytes));
+    let len_max = match takes_unread {
+        true => wanted_len.max(fitting_len(size, limits.bytes)),
+        // Without a group, all entries count as unread.
+        false if stream.groups.is_empty() => return false,
+        false => needed_len(stream, wanted_len),
+    };
+    if len_max >= metadata.len {
+        return false;
+    }
+    let first_id = trim(server, ks, key, len_max);
+    // An earlier gap covers all entries before it.
+    let needs_gap = |outbox: &mut Outbox| {
+        (takes_unread && first_id? > outbox.gap_after).then(|| {
+            outbox.gap_after = metadata.last_id;
+            outbox.stream.clone()
+        })
+    };
+    if let Some(stream) = outboxes.with(db, key.bytes, needs_gap) {
+        ks.capture_gap(&stream, "trimmed");
+    }
+    true
 }
 
 /// Protects an existing stream from eviction.
@@ -167,47 +205,34 @@ fn read_position(stream: &Stream) -> Option<(StreamId, u64)> {
     Some((slowest.last_id, if slowest.last_id >= metadata.last_id { 0 } else { unread }))
 }
 
-/// How a stream meets its limits, if its entries are of average size.
-struct Fit {
-    size: Measurement,
-    len_max: u64,
-    /// The memory that it borrows at that length.
-    borrowed_bytes: u64,
+/// Returns the length to which a stream is trimmed as it grows. Entries that a group still needs may
+/// exceed its share: in memory until the memory policy needs that, and on a device while it has room.
+fn allowed_len(server: &Server, stream: &Stream, size: Measurement, limits: StreamLimits) -> u64 {
+    let fitting = |bytes| fitting_len(size, bytes).min(limits.len);
+    // Measuring a device takes time.
+    let is_large = size.bytes > limits.bytes / 2;
+    let free_bytes = is_large.then(|| server.free_device_bytes(FREE_DEVICE_PERCENT)).flatten();
+    let room = free_bytes.map_or(u64::MAX, |free| size.bytes.saturating_add_signed(free));
+    let (share_len, len_max) = (fitting(limits.bytes), fitting(room.min(limits.bytes_max)));
+    if len_max > share_len { needed_len(stream, share_len).min(len_max) } else { share_len }
 }
 
-impl Fit {
-    /// The stream can borrow `kept` bytes even if they are not free.
-    fn new(
-        server: &Server,
-        stream: &Stream,
-        size: Measurement,
-        limits: StreamLimits,
-        kept: u64,
-    ) -> Self {
-        let (bytes, len) = (u128::from(size.bytes.max(1)), u128::from(size.len.max(1)));
-        let fitting =
-            |limit: u64| (len * u128::from(limit) / bytes).clamp(1, limits.len.into()) as u64;
-        // Measuring a device takes time.
-        let free_bytes = if size.bytes > limits.bytes / 2 { free_bytes(server) } else { 0 };
-        let bytes_max = size.bytes.saturating_add_signed(free_bytes);
-        let bytes_max = bytes_max.max(limits.bytes + kept).min(limits.bytes_max);
-        let (reserved_len, allowed_len) = (fitting(limits.bytes), fitting(bytes_max));
-        let len_max = match allowed_len > reserved_len {
-            true => needed_len(stream, reserved_len).min(allowed_len),
-            false => reserved_len,
-        };
-        let trimmed_size = bytes * u128::from(stream.entries.metadata().len.min(len_max)) / len;
-        let borrowed_bytes = match server.engine.store.is_tiered() {
-            true => 0,
-            false => (trimmed_size as u64).min(bytes_max).saturating_sub(limits.bytes),
-        };
-        Self { size, len_max, borrowed_bytes }
-    }
+/// Returns how many entries of average size take `bytes`, but at least one.
+fn fitting_len(size: Measurement, bytes: u64) -> u64 {
+    let len = u128::from(size.len.max(1)) * u128::from(bytes) / u128::from(size.bytes.max(1));
+    u64::try_from(len).unwrap_or(u64::MAX).max(1)
+}
 
-    fn record(&self, outbox: &mut Outbox) {
-        outbox.stats.measurement = self.size;
-        outbox.set_borrowed_bytes(self.borrowed_bytes);
+/// Returns the last measurement of a stream, unless it has changed too much since.
+fn recent_size(server: &Server, db: u16, key: &Key<'_>, stream: &Stream) -> Measurement {
+    let outboxes = &server.engine.store.outboxes;
+    let last = outboxes.with(db, key.bytes, |outbox| outbox.stats.measurement);
+    if is_current(last, stream) {
+        return last;
     }
+    let size = measure(server, stream);
+    outboxes.with(db, key.bytes, |outbox| outbox.stats.measurement = size);
+    size
 }
 
 /// Returns the length that keeps all unread and pending entries, but at least `len_min`.
@@ -255,28 +280,17 @@ fn pending_count(stream: &Stream) -> u64 {
     stream.groups.iter().map(|(_, group)| group.pending().len() as u64).sum()
 }
 
-/// Returns how much more the streams can borrow. It is negative if they must return memory.
-fn free_bytes(server: &Server) -> i64 {
-    if let Some(bytes) = server.free_device_bytes(FREE_DEVICE_PERCENT) {
-        return bytes;
-    }
-    let borrowed: u64 =
-        server.engine.store.outboxes.with_all(|all| all.iter().map(Outbox::borrowed_bytes).sum());
-    let max = server.config.maxmemory.get();
-    let usable = i64::try_from(max - max / FREE_MEMORY_DIVISOR).unwrap_or(i64::MAX);
-    usable - (server.memory_above(0) + borrowed) as i64
-}
-
 /// Removes the oldest entries of a stream that is in memory, and counts those that a group still needs.
-fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) {
+/// Returns the new first ID if it has removed any.
+fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) -> Option<StreamId> {
     // Removing whole nodes needs no read from tiered storage. An offloaded `ks` has no tier.
     let is_approximate = server.engine.store.is_tiered();
-    let Ok(Some(stream)) = ks.write_no_touch::<Stream>(key) else { return };
+    let stream = ks.write_no_touch::<Stream>(key).ok()??;
     let position = read_position(stream);
     let options = TrimOptions { strategy: TrimStrategy::MaxLen(len_max), is_approximate, limit: 0 };
     let trimmed = stream.trim(&options, RefPolicy::KeepRef);
     if trimmed == 0 {
-        return;
+        return None;
     }
     let (len, first_id) = (stream.entries.metadata().len, stream.entries.metadata().first_id);
     let position = position.filter(|(last_read, _)| *last_read < first_id);
@@ -289,6 +303,7 @@ fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) {
     });
     // Valkey has no `XTRIM ... DELREF`.
     release_pending(ks, key, usize::MAX);
+    Some(first_id)
 }
 
 /// Removes the IDs of trimmed entries from the pending entries lists, which would otherwise have no

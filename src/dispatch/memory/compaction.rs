@@ -1,0 +1,243 @@
+//! Runs the sweeps that make entries compact: in the background, and when memory is short.
+//!
+//! See `docs/internals/compact-entries.md`.
+
+use std::sync::atomic::Ordering;
+
+use tsubame_base::sys::temporary::counted_balance;
+use tsubame_storage::keyspace::{Compressor, Depth, Sweep, SweepPosition, SweepStep, Urgency};
+
+use super::cycle::Cycle;
+use crate::dispatch::executor::Executor;
+use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
+use crate::dispatch::ticks_per_second;
+use crate::memory_policy::{Relief, Shortfall, usable_bytes};
+use crate::server::RejectReason;
+use crate::server::command::Stop;
+
+/// The urgent sweep finds too little if it keeps sparing this many times as much as it takes. Short of
+/// the limit, it gives up after this many more bytes. At the limit, it spares nothing any more.
+const SPARED_FACTOR_MAX: u64 = 4;
+const SPARED_BYTES_MAX: u64 = 1 << 20;
+
+/// The urgent sweep pauses for this time if it has to wait, or if its worker only reads.
+const URGENT_INTERVAL_MS: u64 = 5;
+
+/// The share of a worker's time for the background sweep.
+pub(super) const BACKGROUND_PERCENT: u64 = 20;
+/// The entries that it may visit in a second without finding work: while the keyspace changes, when
+/// the search never ends, and otherwise. It earns another visit for this many bytes of work.
+const BUSY_VISITS_PER_SECOND: u64 = 4000;
+const VISITS_PER_SECOND: u64 = 40_000;
+const BYTES_PER_VISIT: u64 = 64;
+
+/// The minimum time between the starts of two passes over the home shards. The urgent sweep pauses
+/// as long if it finds no idle values.
+const PASS_INTERVAL_MS: u64 = 1000;
+
+/// The state of a worker's background sweep.
+#[derive(Debug, Default)]
+pub(in crate::dispatch) struct BackgroundSweep {
+    /// The current home shard of the running pass.
+    shard: Option<usize>,
+    position: SweepPosition,
+    next_pass_ms: u64,
+    /// The counters that showed the activity of the server when the last pass started.
+    activity: [u64; 6],
+    needs_another_pass: bool,
+    /// The entries that it may still visit.
+    visits: u64,
+    /// The changes of all workers at the last tick.
+    changes: u64,
+}
+
+/// The state of a worker's urgent sweep, which makes *revolutions* through all shards.
+#[derive(Debug, Default, Clone, Copy)]
+pub(in crate::dispatch) struct UrgentSweep {
+    /// The shards that the revolution has passed, starting at one that depends on the worker.
+    passed_shards: usize,
+    position: SweepPosition,
+    /// See [`Sweep::Urgent`].
+    density_min: u64,
+    has_found_work: bool,
+    /// The bytes that it has spared, minus a multiple of those that it has tried since.
+    spared_bytes: u64,
+    /// When it last ended early, and why.
+    pause: Option<(u64, Shortfall)>,
+    /// The time of its last step, and the worker's number of changes then.
+    last_step: (u64, u64),
+}
+
+impl Executor {
+    /// Advances the urgent sweep by a few entries.
+    pub(super) fn compact_step(&mut self, cycle: &mut Cycle<'_>, takes_hot: bool) -> Relief {
+        let (now_ms, changes) = (self.now_ms, self.stats.dirty.get());
+        // A quota or a replay makes room for a write that is waiting.
+        let has_writer =
+            self.eviction.has_parked_clients || cycle.db.is_some() || cycle.limit.hard.is_none();
+        let state = self.urgent_sweep(cycle.db);
+        let is_within = |at_ms: u64, interval_ms| now_ms.abs_diff(at_ms) < interval_ms;
+        match state.pause {
+            Some((at_ms, why @ Shortfall::Exhausted))
+                if !takes_hot && is_within(at_ms, PASS_INTERVAL_MS) =>
+            {
+                return Err(why);
+            }
+            Some((at_ms, why @ Shortfall::Waiting)) if is_within(at_ms, URGENT_INTERVAL_MS) => {
+                return Err(why);
+            }
+            _ => {}
+        }
+        let is_only_reading = cycle.is_first_run && !has_writer && state.last_step.1 == changes;
+        if is_only_reading && is_within(state.last_step.0, URGENT_INTERVAL_MS) {
+            return Err(Shortfall::Waiting);
+        }
+        let relief = self.advance_urgent_sweep(cycle, takes_hot);
+        let state = self.urgent_sweep(cycle.db);
+        (state.pause, state.last_step) = (relief.err().map(|why| (now_ms, why)), (now_ms, changes));
+        relief
+    }
+
+    fn advance_urgent_sweep(&mut self, cycle: &mut Cycle<'_>, takes_hot: bool) -> Relief {
+        let (server, db, pending) = (self.server.clone(), cycle.db, cycle.usage.pending);
+        let (store, compressor) = (&server.engine.store, cycle.compressor());
+        if compressor.is_waiting() {
+            return Err(Shortfall::Waiting);
+        }
+        let is_loading = server.status.is_rejecting(RejectReason::Loading);
+        let UrgentSweep { passed_shards, mut position, density_min, spared_bytes, .. } =
+            *self.urgent_sweep(db);
+        // The accesses of a load say nothing about the use of a value.
+        let depth = match takes_hot || is_loading {
+            false => Depth::Unused,
+            true if spared_bytes > pending => Depth::All,
+            true => Depth::LeastRecent,
+        };
+        let shard_count = store.shards.count();
+        let first_shard = self.worker_id * shard_count / server.worker_count();
+        let shard = (first_shard + passed_shards) % shard_count;
+        let sweep = Sweep::Urgent { density_min, depth, only_db: db };
+        let step = self.run_sweep_step(shard, &mut position, sweep, compressor);
+        let step = step.unwrap_or(SweepStep { has_ended_shard: true, ..SweepStep::default() });
+        let state = self.urgent_sweep(db);
+        state.record(step, position);
+        if state.passed_shards == shard_count {
+            // Some database has at least the average density. If it is locked, all are tried.
+            let has_found_work = std::mem::take(&mut state.has_found_work);
+            let keys =
+                db.map_or_else(|| store.key_count(), |db| store.totals.get(db, false) as u64);
+            let average = 1000 * pending / keys.max(1);
+            let skips = has_found_work && !is_loading;
+            (state.passed_shards, state.density_min) = (0, if skips { average / 2 } else { 0 });
+            if !has_found_work && density_min == 0 {
+                store.compaction.dictionaries.train_now();
+                let waits = depth != Depth::Unused || store.compaction.dictionaries.is_training();
+                return Err(if waits { Shortfall::Waiting } else { Shortfall::Exhausted });
+            }
+        }
+        if depth == Depth::Unused && state.spared_bytes > SPARED_BYTES_MAX {
+            state.spared_bytes = 0;
+            return Err(Shortfall::Exhausted);
+        }
+        Ok(())
+    }
+
+    fn urgent_sweep(&mut self, db: Option<u16>) -> &mut UrgentSweep {
+        db.map_or(&mut self.cron.urgent_sweep, |db| self.cron.quotas.sweeps.entry(db).or_default())
+    }
+
+    /// Returns `None` if the shard is busy.
+    fn run_sweep_step(
+        &mut self,
+        shard: usize,
+        position: &mut SweepPosition,
+        sweep: Sweep,
+        compressor: &mut Compressor<'_>,
+    ) -> Option<SweepStep> {
+        self.server.engine.store.shards.spin_lock(&mut self.held, shard).then_some(())?;
+        let step = self.keyspace(0).sweep_step(shard, position, sweep, compressor);
+        self.release();
+        Some(step)
+    }
+
+    /// Starts a pass of the background sweep if the keyspace may have changed since the last one.
+    /// Returns the percentage of this cron tick that it needs.
+    pub(in crate::dispatch) fn start_sweep_tick(&mut self) -> u64 {
+        let server = self.server.clone();
+        let compaction = &server.engine.store.compaction;
+        if self.worker_id == 0 {
+            compaction.dictionaries.tick(compaction.is_forced);
+            let limit = compaction.memory_limit();
+            if limit == 0 || server.memory_above(usable_bytes(limit)) == 0 {
+                compaction.count_read_growth(u64::MAX);
+            }
+        }
+        let state = &mut self.cron.sweep;
+        let is_due =
+            !(1..=PASS_INTERVAL_MS).contains(&state.next_pass_ms.saturating_sub(self.now_ms));
+        if state.shard.is_none() && (is_due || compaction.is_forced) {
+            let activity = [
+                server.total(|worker| worker.dirty.get()),
+                compaction.pending_bytes(),
+                compaction.hot_entries.load(Ordering::Relaxed),
+                compaction.dictionaries.generation().into(),
+                compaction.dictionaries.trainings().into(),
+                server.config.string_compression.get().into(),
+            ];
+            state.next_pass_ms = self.now_ms + PASS_INTERVAL_MS;
+            let has_changed = std::mem::replace(&mut state.activity, activity) != activity;
+            if std::mem::take(&mut state.needs_another_pass) || has_changed {
+                state.shard = Some(self.worker_id);
+            }
+        }
+        if state.shard.is_none() {
+            return 0;
+        }
+        let changes = server.total(|worker| worker.dirty.get());
+        let is_busy = std::mem::replace(&mut state.changes, changes) != changes;
+        let rate = if is_busy { BUSY_VISITS_PER_SECOND } else { VISITS_PER_SECOND };
+        state.visits = rate.min(state.visits + rate / ticks_per_second(&server.config));
+        BACKGROUND_PERCENT
+    }
+
+    pub(in crate::dispatch) fn run_sweep_slice(&mut self) -> TaskProgress {
+        let (server, start) = (self.server.clone(), self.ticks());
+        let store = &server.engine.store;
+        let mut compressor = store.compaction.compressor(Urgency::Low);
+        while let BackgroundSweep { shard: Some(shard), mut position, visits: 1.., .. } =
+            self.cron.sweep
+            && !compressor.is_waiting()
+        {
+            if self.micros(self.ticks().wrapping_sub(start)) >= TASK_SLICE_US {
+                return TaskProgress::More;
+            }
+            let balance = counted_balance();
+            let Some(step) =
+                self.run_sweep_step(shard, &mut position, Sweep::Background, &mut compressor)
+            else {
+                return TaskProgress::Stopped(Stop::Retry);
+            };
+            store.compaction.count_read_growth((balance - counted_balance()).max(0) as u64);
+            let state = &mut self.cron.sweep;
+            let earned = step.tried_bytes as u64 / BYTES_PER_VISIT;
+            state.visits = (state.visits + earned).saturating_sub(step.visited.max(1) as u64);
+            state.needs_another_pass |= step.needs_another_lap;
+            state.position = position;
+            if step.has_ended_shard {
+                let next = shard + server.worker_count();
+                state.shard = (next < store.shards.count()).then_some(next);
+            }
+        }
+        TaskProgress::Done
+    }
+}
+
+impl UrgentSweep {
+    fn record(&mut self, step: SweepStep, position: SweepPosition) {
+        let (tried, spared) = (step.tried_bytes as u64, step.spared_bytes as u64);
+        self.has_found_work |= tried + spared > 0;
+        self.spared_bytes = (self.spared_bytes + spared).saturating_sub(SPARED_FACTOR_MAX * tried);
+        self.passed_shards += usize::from(step.has_ended_shard);
+        self.position = if step.has_ended_shard { SweepPosition::default() } else { position };
+    }
+}

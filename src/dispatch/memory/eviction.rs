@@ -1,0 +1,383 @@
+//! The steps that evict keys. Each run draws samples and evicts the best candidate.
+//!
+//! See `docs/internals/eviction.md`.
+
+use std::sync::atomic::Ordering;
+
+use parking_lot::Mutex;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use smallvec::SmallVec;
+use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
+use tsubame_storage::keyspace::{
+    CandidateState, DbFilter, Entry, EvictableCounts, EvictionCandidate, EvictionPool,
+    EvictionScope,
+};
+
+use super::cycle::Cycle;
+use crate::dispatch::BackgroundWriter;
+use crate::dispatch::executor::Executor;
+use crate::memory_policy::{Relief, Shortfall};
+
+/// Number of consecutive attempts without an evictable key after which eviction counts as blocked.
+/// This happens when the remaining keys are locked.
+const EMPTY_ATTEMPTS_MAX: usize = 8;
+
+/// Limits the search for the last of a few keys, which may have been deleted since the census.
+const SAMPLE_ROUNDS_MAX: usize = 24;
+
+/// If the keys are evenly spread, the samples for several evictions are drawn together, up to this
+/// many. Their cache misses then overlap.
+const BATCH_SAMPLES_MAX: usize = 20;
+const BATCH_EVICTIONS_MAX: usize = 4;
+
+/// Keys that are locked or in a busy shard are skipped while they make up at most 1/N of the
+/// eligible keys. Skipping more would evict other keys in their place.
+const SKIPPED_DIVISOR: u64 = 32;
+
+/// A *census* is a cached count of the evictable keys in each shard, used to weight the sampling.
+/// It is valid for one eviction attempt per N keys, up to `CENSUS_ATTEMPTS_MAX` attempts, and for
+/// at most `CENSUS_MS`.
+const CENSUS_DIVISOR: u64 = 32;
+const CENSUS_ATTEMPTS_MAX: u64 = 2048;
+const CENSUS_MS: u64 = 8;
+/// If databases have rules of their own, a census latches the shards, so it is taken less often.
+const LATCHED_CENSUS_MS: u64 = 100;
+
+/// Each eviction also makes room for reads to expand 1/N of the size of its entry.
+const READ_GROWTH_DIVISOR: usize = 4;
+
+/// From this number of workers on, they borrow a sampler for each eviction cycle, because its census
+/// takes 8 KB. They always borrow those for quotas.
+const SHARING_WORKERS_MIN: usize = 16;
+
+/// The samplers that no worker has borrowed: at most one for every four workers, and for
+/// each quota one for every worker.
+#[allow(clippy::vec_box, reason = "a sampler is moved in and out for each cycle")]
+static IDLE_SAMPLERS: Mutex<Vec<Box<Sampler>>> = Mutex::new(Vec::new());
+
+#[derive(Debug)]
+pub(in crate::dispatch) struct Sampler {
+    /// What the other fields belong to.
+    scope: EvictionScope,
+    pool: EvictionPool,
+    /// The further evictions whose samples have been offered to the pool already.
+    sampled_evictions: usize,
+    rng: SmallRng,
+    pub(in crate::dispatch) census: EvictableCounts,
+    census_ms: u64,
+    /// The number of attempts for which the census remains valid.
+    census_attempts: u64,
+    /// A shard that was drawn but was busy. It is sampled next, because drawing again would bias
+    /// eviction against idle shards.
+    retry_shard: Option<usize>,
+    /// Number of keys in the busy shards that this eviction cycle has skipped.
+    skipped: u64,
+    /// The consecutive attempts in this cycle that have evicted nothing.
+    pub(in crate::dispatch) empty_attempts: usize,
+    /// The tick at which this cycle has taken the sampler.
+    taken_at: u64,
+    /// This eviction cycle frees space on the device of tiered storage.
+    pub(in crate::dispatch) needs_records: bool,
+}
+
+impl Sampler {
+    fn new(scope: EvictionScope) -> Box<Self> {
+        Box::new(Self {
+            scope,
+            pool: EvictionPool::default(),
+            sampled_evictions: 0,
+            rng: SmallRng::from_rng(&mut rand::rng()),
+            census: EvictableCounts::default(),
+            census_ms: 0,
+            census_attempts: 0,
+            retry_shard: None,
+            skipped: 0,
+            empty_attempts: 0,
+            taken_at: 0,
+            needs_records: false,
+        })
+    }
+
+    /// Returns `true` if eviction may skip another `keys` eligible keys.
+    fn may_skip(&self, keys: u64) -> bool {
+        (self.skipped + self.census.locked() + keys) * SKIPPED_DIVISOR <= self.census.total()
+    }
+
+    /// Skips a busy shard if it has few enough keys. Returns `false` otherwise.
+    fn skip(&mut self, shard: usize) -> bool {
+        let keys = self.census.in_shard(shard);
+        let may_skip = self.may_skip(keys);
+        self.skipped += if may_skip { keys } else { 0 };
+        may_skip
+    }
+}
+
+impl Executor {
+    /// Tries to evict one key of `dbs`.
+    pub(super) fn evict_step(&mut self, cycle: &mut Cycle<'_>, dbs: DbFilter) -> Relief {
+        let (free_sequence, hard, tier) = (cycle.free_sequence, cycle.limit.hard, cycle.usage.tier);
+        let scope = EvictionScope::new(self.store(), dbs);
+        if self.waits_for_device() {
+            return Err(Shortfall::Waiting);
+        } else if dbs == DbFilter::WithoutQuota && scope.eligible_dbs(self.store()).next().is_none()
+        {
+            return Err(Shortfall::Exhausted);
+        }
+        let sampler = self.take_sampler(cycle, scope);
+        sampler.needs_records = false;
+        self.refresh_census(sampler)?;
+        if let Some((tier, hard)) = tier.zip(hard)
+            && self.evict_immovable(sampler, hard + tier.buffers, free_sequence)?
+        {
+            return Ok(());
+        }
+        self.evict_sampled(sampler, free_sequence)?;
+        if sampler.empty_attempts < EMPTY_ATTEMPTS_MAX { Ok(()) } else { Err(Shortfall::Waiting) }
+    }
+
+    /// Tries to evict one key of the largest cache.
+    pub(super) fn evict_from_caches(&mut self, cycle: &mut Cycle<'_>) -> Relief {
+        let mut caches = self.caches();
+        caches.sort_by_cached_key(|db| self.store().totals.memory(*db));
+        while let Some(db) = caches.pop() {
+            if !self.may_write(BackgroundWriter::Eviction) {
+                return Err(Shortfall::Waiting);
+            }
+            // An exhausted cache has only blessed and imported keys.
+            match self.evict_step(cycle, DbFilter::Only(db)) {
+                Err(Shortfall::Exhausted) => {}
+                relief => return relief,
+            }
+        }
+        Err(Shortfall::Exhausted)
+    }
+
+    /// Returns the databases with `evict all` that can give way to a slot import.
+    pub(super) fn caches(&self) -> Vec<u16> {
+        let (store, limits) = (self.store(), &self.server.config.database_limits);
+        let mut caches = Vec::from_iter(limits.all().range(..store.databases()).map(|it| *it.0));
+        // With tiered storage, most of these keys take almost no memory.
+        caches.retain(|db| limits.is_cache(*db) && self.may_evict_from(*db) && !store.is_tiered());
+        caches
+    }
+
+    /// Returns the sampler of a cycle, after exchanging it if it has another scope.
+    pub(in crate::dispatch) fn take_sampler<'c>(
+        &mut self,
+        cycle: &'c mut Cycle<'_>,
+        scope: EvictionScope,
+    ) -> &'c mut Sampler {
+        if cycle.sampler.as_ref().is_some_and(|it| it.scope != scope) {
+            self.return_sampler(cycle);
+        }
+        cycle.sampler.get_or_insert_with(|| {
+            let sampler = if self.shares_sampler(scope) {
+                let idle = &mut *IDLE_SAMPLERS.lock();
+                idle.iter().rposition(|it| it.scope.dbs == scope.dbs).map(|at| idle.swap_remove(at))
+            } else {
+                self.eviction.sampler.take()
+            };
+            let sampler = sampler.filter(|sampler| sampler.scope == scope);
+            let mut sampler = sampler.unwrap_or_else(|| Sampler::new(scope));
+            if self.eviction.needs_census {
+                sampler.census_attempts = 0;
+            }
+            (sampler.skipped, sampler.empty_attempts, sampler.taken_at) = (0, 0, self.ticks());
+            sampler
+        })
+    }
+
+    pub(super) fn return_sampler(&mut self, cycle: &mut Cycle<'_>) {
+        let Some(sampler) = cycle.sampler.take() else { return };
+        self.record_latency("eviction-cycle", sampler.taken_at);
+        let is_for_all = |sampler: &Sampler| !matches!(sampler.scope.dbs, DbFilter::Only(_));
+        if !self.shares_sampler(sampler.scope) {
+            self.eviction.sampler = Some(sampler);
+        } else if let idle = &mut *IDLE_SAMPLERS.lock()
+            && (!is_for_all(&sampler)
+                || idle.iter().filter(|it| is_for_all(it)).count() < self.server.worker_count() / 4)
+        {
+            idle.push(sampler);
+        }
+    }
+
+    fn shares_sampler(&self, scope: EvictionScope) -> bool {
+        self.server.worker_count() >= SHARING_WORKERS_MIN || matches!(scope.dbs, DbFilter::Only(_))
+    }
+
+    /// Samples keys and evicts the best candidate, if there is one.
+    pub(in crate::dispatch) fn evict_sampled(
+        &mut self,
+        sampler: &mut Sampler,
+        free_sequence: FreeSequence,
+    ) -> Relief {
+        self.fill_pool(sampler)?;
+        sampler.empty_attempts += 1;
+        while let Some(candidate) = sampler.pool.pop() {
+            if self.evict(sampler, candidate, free_sequence)? {
+                sampler.empty_attempts = 0;
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a new census if the last one is stale. Fails if there are no keys to sample.
+    pub(in crate::dispatch) fn refresh_census(&mut self, sampler: &mut Sampler) -> Relief {
+        let scope = sampler.scope;
+        sampler.census.refresh_locked(self.store(), scope);
+        let age_ms_max = match sampler.census.total() {
+            0 => u64::from(scope.dbs == DbFilter::All),
+            _ if scope.has_rules && sampler.may_skip(0) => LATCHED_CENSUS_MS,
+            _ => CENSUS_MS,
+        };
+        if sampler.census_attempts == 0 || sampler.census_ms.abs_diff(self.now_ms) >= age_ms_max {
+            let server = self.server.clone();
+            sampler.census.refresh(&server.engine.store, scope, |shard| {
+                let is_held = server.engine.store.shards.spin_lock(&mut self.held, shard);
+                let counts = is_held.then(|| self.keyspace(0).count_eligible(shard, scope));
+                self.release();
+                counts
+            });
+            let attempts = sampler.census.total() / CENSUS_DIVISOR;
+            sampler.census_attempts = attempts.clamp(1, CENSUS_ATTEMPTS_MAX);
+            sampler.census_ms = self.now_ms;
+        }
+        if !sampler.may_skip(0) {
+            return Err(Shortfall::Waiting);
+        }
+        if sampler.census.total() == 0 {
+            return Err(Shortfall::Exhausted);
+        }
+        sampler.census_attempts -= 1;
+        Ok(())
+    }
+
+    /// Adds `maxmemory-samples` keys to the eviction pool. Independent draws can repeat a key, so
+    /// if there are no more keys than samples, this draws until it has seen them all.
+    fn fill_pool(&mut self, sampler: &mut Sampler) -> Relief {
+        let samples = self.server.config.maxmemory_samples.get() as u64;
+        let samples = if sampler.scope.policy.is_random() { 1 } else { samples };
+        let keys = sampler.census.total();
+        if sampler.sampled_evictions > 0 && sampler.pool.has_at_least(1) {
+            sampler.sampled_evictions -= 1;
+            return Ok(());
+        } else if keys > samples {
+            let most = sampler.census.samples_per_shard().min(BATCH_EVICTIONS_MAX);
+            let evictions = (BATCH_SAMPLES_MAX / samples as usize).clamp(1, most);
+            self.sample_keys(sampler, evictions * samples as usize)?;
+            sampler.sampled_evictions = evictions - 1;
+            return Ok(());
+        }
+        sampler.pool.clear();
+        for _ in 0..SAMPLE_ROUNDS_MAX {
+            self.sample_keys(sampler, samples as usize)?;
+            if sampler.pool.has_at_least(keys) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Samples `count` keys and offers them to the eviction pool.
+    fn sample_keys(&mut self, sampler: &mut Sampler, count: usize) -> Relief {
+        let (scope, per_shard) = (sampler.scope, sampler.census.samples_per_shard());
+        let mut shards = SmallVec::<[usize; BATCH_SAMPLES_MAX]>::new();
+        while shards.len() < count {
+            let retry_shard = sampler.retry_shard.take();
+            let shard =
+                retry_shard.unwrap_or_else(|| sampler.census.sample_shard(&mut sampler.rng));
+            if self.server.engine.store.shards.spin_lock(&mut self.held, shard) {
+                shards.resize(count.min(shards.len() + per_shard), shard);
+            } else if retry_shard.is_some() && sampler.census.in_shard(shard) > 0
+                || !sampler.skip(shard)
+            {
+                sampler.retry_shard = Some(shard);
+                self.release();
+                return Err(Shortfall::Waiting);
+            }
+        }
+        if !self.keyspace(0).sample_for_eviction(
+            &shards,
+            scope,
+            &mut sampler.pool,
+            &mut sampler.rng,
+        ) {
+            sampler.census_attempts = 0;
+        }
+        self.release();
+        Ok(())
+    }
+
+    /// Evicts a candidate. Returns `false` if it is stale or was skipped.
+    pub(in crate::dispatch) fn evict(
+        &mut self,
+        sampler: &mut Sampler,
+        candidate: EvictionCandidate,
+        free_sequence: FreeSequence,
+    ) -> Result<bool, Shortfall> {
+        let shard = self.store().shards.of_slot(candidate.slot);
+        if !self.server.engine.store.shards.spin_lock(&mut self.held, shard) {
+            if sampler.skip(shard) {
+                return Ok(false);
+            }
+            sampler.pool.add(candidate);
+            return Err(Shortfall::Waiting);
+        }
+        let ks = self.keyspace(0);
+        let is_useful = !sampler.needs_records || ks.has_records(candidate);
+        let (CandidateState::Evictable(bytes), true) =
+            (ks.check_candidate(candidate, sampler.scope.policy), is_useful)
+        else {
+            self.release();
+            return Ok(false);
+        };
+        // Evicting one large value may be enough, so only one worker at a time may do so.
+        let is_large = bytes >= LARGE_BYTES;
+        let frees = is_large.then(|| self.server.memory.accounting.frees.clone());
+        let freeing = frees.as_ref().map(|frees| frees.try_start_exclusive(free_sequence));
+        if matches!(freeing, Some(None)) {
+            self.release();
+            sampler.pool.add(candidate);
+            return Err(Shortfall::Waiting);
+        }
+        let entry = self.keyspace(0).evict(candidate);
+        self.commit();
+        if let Some(entry) = entry {
+            let db = if let DbFilter::Only(db) = sampler.scope.dbs { Some(db) } else { None };
+            self.limit_state(db).record_eviction(self.now_ms);
+            if sampler.scope.has_rules {
+                self.server
+                    .databases
+                    .get(candidate.db)
+                    .evicted_keys
+                    .fetch_add(1, Ordering::Relaxed);
+            }
+            let growth = (entry.size() + bytes) / READ_GROWTH_DIVISOR;
+            self.store().compaction.count_read_growth(growth as u64);
+            self.record_evicted_records(&entry, bytes);
+            self.free_evicted(entry, is_large);
+        }
+        self.publish_memory();
+        drop(freeing);
+        Ok(true)
+    }
+
+    /// Frees an evicted entry. Small values are always freed inline, because eviction would have to
+    /// wait for the lazy-free thread.
+    fn free_evicted(&mut self, entry: Entry, is_large: bool) {
+        if is_large && self.server.config.lazyfree_lazy_eviction.get() {
+            return self.server.memory.lazy_free.free(entry, 1, true);
+        }
+        let start = entry.obj().map(|_| self.ticks());
+        drop(entry);
+        start.inspect(|start| self.record_latency("eviction-del", *start));
+    }
+
+    /// Reports an event that started at the tick `start` to the latency monitor.
+    fn record_latency(&self, event: &'static str, start: u64) {
+        let millis = self.micros(self.ticks().wrapping_sub(start)) / 1000;
+        self.server.diagnostics.record_latency(&self.server.config, event, millis, self.now_ms);
+    }
+}

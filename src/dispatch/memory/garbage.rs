@@ -1,0 +1,106 @@
+//! The steps that delete expired keys and trim change feeds.
+
+use tsubame_storage::keyspace::{ColdExpiries, Key};
+
+use super::cycle::Cycle;
+use crate::dispatch::executor::Executor;
+use crate::dispatch::{BackgroundWriter, ticks_per_second};
+use crate::memory_policy::{Relief, Shortfall, shortage};
+use crate::server::feed_stream;
+
+/// An overflowing cache searches on only while each step finds this many expired keys. It is cheaper to
+/// leave a few of them to the cron, which finds several in one pass through a table.
+const EXPIRED_PER_STEP_MIN: usize = 4;
+
+/// A worker's search for expired keys, which passes all shards.
+#[derive(Debug, Default)]
+pub(in crate::dispatch) struct GarbageSearch {
+    /// The shards that all searches have passed, and the current one.
+    position: usize,
+    passed_shards: usize,
+    /// The Unix time at which the last search ended, and the pause that follows it.
+    ended_ms: u64,
+    pause_ms: u64,
+}
+
+impl GarbageSearch {
+    #[inline]
+    pub(super) fn is_due(&self, now_ms: u64) -> bool {
+        now_ms.abs_diff(self.ended_ms) >= self.pause_ms
+    }
+}
+
+impl Executor {
+    /// Deletes some expired keys, in any shard.
+    pub(super) fn expire_step(&mut self, cycle: &Cycle<'_>) -> Relief {
+        let server = self.server.clone();
+        let (store, shard_count) = (&server.engine.store, server.engine.store.shards.count());
+        let first_shard = self.worker_id * shard_count / server.worker_count();
+        let may_expire = self.may_expire_actively() && !store.outboxes.has_backpressure();
+        while may_expire && self.cron.garbage.passed_shards < shard_count {
+            let shard = (first_shard + self.cron.garbage.position) % shard_count;
+            let is_due = store.min_expiry(shard) <= self.now_ms;
+            let swept = (is_due && store.shards.spin_lock(&mut self.held, shard)).then(|| {
+                // The cron takes the keys whose values must first be read from tiered storage.
+                let mut cold = ColdExpiries { is_closed: true, ..ColdExpiries::default() };
+                let swept = self.keyspace(0).active_expire_step(shard, &mut cold);
+                self.commit();
+                swept
+            });
+            if swept.as_ref().is_none_or(|it| it.finished) {
+                self.cron.garbage.position += 1;
+                self.cron.garbage.passed_shards += 1;
+            }
+            match swept {
+                None => {}
+                // The step that finishes a shard finds nothing.
+                Some(it) if !cycle.usage.is_overflowing || it.finished => return Ok(()),
+                Some(it) if it.expired.keys + it.expired.hashes >= EXPIRED_PER_STEP_MIN => {
+                    return Ok(());
+                }
+                Some(_) => break,
+            }
+        }
+        let (search, pause_ms) = (&mut self.cron.garbage, 1000 / ticks_per_second(&server.config));
+        (search.passed_shards, search.ended_ms, search.pause_ms) = (0, self.now_ms, pause_ms);
+        Err(Shortfall::Exhausted)
+    }
+
+    /// Trims one stream of a feed: its acknowledged entries, or the unread ones beyond its share.
+    pub(super) fn trim_feeds(&mut self, cycle: &Cycle<'_>, takes_unread: bool) -> Relief {
+        let (server, bytes) = (self.server.clone(), shortage(cycle.limit, &cycle.usage));
+        let mut result = Err(Shortfall::Exhausted);
+        if !self.may_write(BackgroundWriter::FeedDelivery) {
+            return result;
+        }
+        for feed in server.config.change_feed.all().clone().iter() {
+            let key = Key::new(feed.stream.as_bytes());
+            if cycle.db.map_or(feed.db >= self.store().databases(), |db| db != feed.db)
+                || takes_unread && !feed_stream::exceeds_share(&server, feed.db, &key)
+            {
+                continue;
+            } else if !self.spin_latch(key.slot) || self.keyspace(feed.db).is_locked(key.id()) {
+                self.release();
+                // A cache does not stop for a stream that may have nothing to give.
+                if takes_unread || !cycle.usage.is_overflowing {
+                    result = Err(Shortfall::Waiting);
+                }
+                continue;
+            }
+            let has_trimmed = !self.store().is_slot_hidden(key.slot)
+                && feed_stream::release(
+                    &server,
+                    &mut self.keyspace(feed.db),
+                    &key,
+                    bytes,
+                    takes_unread,
+                );
+            self.effects.log.end_transaction();
+            self.commit();
+            if has_trimmed {
+                return Ok(());
+            }
+        }
+        result
+    }
+}
