@@ -77,6 +77,7 @@ def check_wrong_upgrades(namespace: Namespace) -> None:
         namespace.run("Checks before an upgrade")
     for value, cause in [("group.enabled=false", "cannot be changed"),
                          ("group.name=other", "cannot be changed"),
+                         ("persistence.size=20Gi", "cannot be changed"),
                          ("acl.users.late=on", "ACL SETUSER"),
                          ("auth.password=unknown", "ACL SETUSER"),
                          ("config.maxclient=5", "maxclients"),

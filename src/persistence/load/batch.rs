@@ -200,7 +200,13 @@ impl Batch {
         let (server, started) = (executor.server.clone(), executor.ticks());
         let compaction = &server.engine.store.compaction;
         let mut compressor = must_compress(&server).then(|| compaction.compressor(Urgency::High));
+        let has_cgroup_limit = compaction.cgroup_bytes.load(Ordering::Relaxed) > 0;
         loop {
+            if has_cgroup_limit {
+                // Compressed records can reach that limit before the reader takes its next sample.
+                executor.publish_memory();
+                crate::persistence::sample_load_memory(&server);
+            }
             if executor.must_wait_for_memory()
                 || compressor.as_ref().is_some_and(Compressor::is_waiting)
             {

@@ -225,3 +225,9 @@ backup-retention {{ int64 .Values.backup.retentionSeconds }}
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{/* The values of the volume claims, as given. Kubernetes rewrites the sizes in the claims themselves. */}}
+{{- define "tsubame.volumeValues" -}}
+persistence.size={{ .Values.persistence.size }},persistence.storageClass={{ .Values.persistence.storageClass }}
+{{- if .Values.tieredStorage.enabled }},tieredStorage.storageClass={{ .Values.tieredStorage.storageClass }}{{ end }}
+{{- end }}

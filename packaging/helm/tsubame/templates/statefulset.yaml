@@ -4,6 +4,8 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "tsubame.labels" . | nindent 4 }}
+  annotations:
+    tsubame/volumes: {{ include "tsubame.volumeValues" . | quote }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ include "tsubame.podCount" . }}

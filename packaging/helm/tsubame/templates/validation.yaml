@@ -46,4 +46,8 @@
 {{- fail (printf "%s cannot be changed; install another release" $values) }}
 {{- end }}
 {{- end }}
+{{- $volumes := dig "metadata" "annotations" "tsubame/volumes" "" . }}
+{{- if ne $volumes (include "tsubame.volumeValues" $) }}
+{{- fail (printf "the volumes cannot be changed; keep %s, and enlarge each volume with kubectl edit pvc" $volumes) }}
+{{- end }}
 {{- end }}
