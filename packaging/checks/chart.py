@@ -107,8 +107,14 @@ def check_chart(_: Path, __: Path) -> None:
                       "--set=service.type=LoadBalancer,service.annotations.a=b")
     assert rendered.count("topologyKey: topology.kubernetes.io/zone") == 2 and "spec.nodeName" in rendered
     assert rendered.count("type: LoadBalancer") == 1 and 'annotations: {"a":"b"}' in rendered
-    for value, cause in [("shard=4", "shard"), ("shards=0", "shards"), ("maxmemory=1G", "maxmemory"), ("config.port=1", "port"),
-                         ("resources.limits.memory=1Mi", "memory"), ("acl.users.default=off", "default"), ("tieredStorage.size=20G", "size"),
+    for value, cause in [("shard=4", "shard"), ("shards=0", "shards"), ("maxmemory=1G", "such as 512mb"),
+                         ("maxmemory=100", "such as 512mb"), ("config.port=1", "remove it"),
+                         ("config.requirepass=a", "set auth.password"), ("config.maxMemory=1", "lower case"),
+                         ("resources.limits.memory=0", "memoryOverheadPercent"),
+                         ("acl.users.default=off", "another name"), ("acl.users.a b=on", "without spaces"),
+                         ("acl.users.a=on\nuser b", "one line"), ("tieredStorage.enabled=true,tieredStorage.size=20G", "such as 100Gi"),
+                         ("group.enabled=true,group.name=a b", "only letters"), ("backup.url=bucket", "s3://BUCKET"),
+                         ("extraEnv[0].name=A", "valueFrom"),
                          ("serviceMonitor.enabled=true", "networkPolicy.monitors"), ("group.members=2", "members"),
                          ("group.enabled=true,consistency.copiesMin=3", "copiesMin"),
                          ("standalone=true,group.enabled=true", "only one of standalone"),
