@@ -86,6 +86,10 @@ def check_scaling(namespace: Namespace) -> None:
         assert all(release.call(n, "config set maxmemory 128mb") == "OK" for n in range(8))
         release.refuse(f"{UPGRADE} --set shards=3,maxmemory=64mb", "remove the pods first")
 
+        release.interrupt_scale_in(6, replicas=1)
+        namespace.shell(f"{UPGRADE} --set shards=4 --wait")
+        release.verify(4, 2)
+
         release.promote(6)
         release.promote(7)
         namespace.run("Scaling in")

@@ -93,6 +93,15 @@ class Release:
         assert sorted(followed) == sorted(list(slots) * (size - 1)), nodes
         self.writer.verify()
 
+    def interrupt_scale_in(self, count: int, replicas: int) -> None:
+        """Leaves all but `count` pods outside the cluster, as if Helm had ended after its hook."""
+        domain = f"{self.name}-nodes.{self.namespace.name}.svc.cluster.local"
+        nodes = " ".join(f"{self.name}-{number}.{domain}:6379" for number in range(count))
+        self.namespace.shell(f"kubectl exec {self.name}-0 -- tsubame cluster resize --only-shrink"
+                             f" --replicas={replicas} {nodes}")
+        wait_for("the removed pods to be unready",
+                 lambda: self.namespace.get("statefulset", self.name)["status"]["readyReplicas"] == count)
+
     def promote(self, number: int) -> None:
         self.call(number, "cluster failover")
         wait_for("the failover", lambda: self.info(number)["role"] == "master")

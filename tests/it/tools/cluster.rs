@@ -205,6 +205,13 @@ fn resize_keeps_the_data_whichever_roles_the_removed_nodes_have() {
     assert_eq!(slot_counts(&nodes[..4]).iter().filter(|count| **count == 8192).count(), 2);
     assert_eq!(node_text(&nodes[5], "CLUSTER NODES").lines().count(), 1);
 
+    // The scale-in is abandoned before the removed nodes are deleted, and later repeated.
+    assert!(actions(&succeed(&resize("--only-shrink", 6))).is_empty());
+    wait_until("the removed nodes have joined", || {
+        nodes.iter().all(|node| node_text(node, "CLUSTER NODES").matches(" connected").count() == 6)
+    });
+    assert_eq!(actions(&succeed(&resize("--only-shrink", 4))), ["remove", "remove"]);
+
     assert!(actions(&succeed(&resize("--replicas 0", 4))).contains(&"detach"));
     assert_eq!(slot_counts(&nodes[..4]), [4096; 4]);
     assert!(nodes[..4].iter().all(|node| call_node(node, "FUNCTION LIST").contains("seven")));
@@ -221,6 +228,10 @@ fn resize_removes_no_node_while_a_primary_is_down() {
     succeed(&format!("resize --replicas 0 {}", addresses(&nodes)));
     nodes[2].kill();
     fail(&format!("resize --replicas 0 --only-shrink {}", addresses(&nodes[..2])), "refused");
+    // This mode must not block the upgrade that repairs a node.
+    for listed in [&nodes[..2], &nodes[2..]] {
+        succeed(&format!("resize --replicas 0 --only-rejoin {}", addresses(listed)));
+    }
     assert_eq!(node_text(&nodes[0], "CLUSTER NODES").lines().count(), 3);
 }
 

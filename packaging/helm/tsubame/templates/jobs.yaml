@@ -35,7 +35,7 @@ metadata:
   {{- with .hook }}
   annotations:
     helm.sh/hook: {{ . }}
-    # Both hooks have the same name, so each one stops a hook that has outlasted Helm's timeout.
+    # All hooks have the same name, so each one stops a hook that has outlasted Helm's timeout.
     helm.sh/hook-delete-policy: before-hook-creation
     helm.sh/hook-output-log-policy: hook-failed
   {{- end }}
@@ -54,7 +54,7 @@ spec:
       {{- include "tsubame.pod" .root | nindent 6 }}
       # A failed pod remains, with its log.
       restartPolicy: Never
-      {{- if not .onlyShrink }}
+      {{- if not .only }}
       # Each restart of a primary is a failover, so the Job stays pending until the rollout has
       # replaced its last pod. All hosts have the same value for this topology key.
       affinity:
@@ -74,8 +74,8 @@ spec:
             - resize
             - --replicas={{ include "tsubame.replicas" .root }}
             - --timeout={{ int64 $values.resize.timeoutSeconds }}
-            {{- if .onlyShrink }}
-            - --only-shrink
+            {{- with .only }}
+            - --only-{{ . }}
             {{- end }}
             {{- if $values.resize.allowEviction }}
             - --allow-eviction
@@ -99,8 +99,14 @@ spec:
 # Empties the pods that this revision does not have. If it fails, Helm changes nothing. A rollback
 # can start from any size, so it always runs this hook.
 {{- $hook := ternary "pre-upgrade,pre-rollback" "pre-rollback" $mayDeletePods }}
-{{- include "tsubame.job" (dict "root" . "hook" $hook "onlyShrink" true "retries" 0) }}
+{{- include "tsubame.job" (dict "root" . "hook" $hook "only" "shrink" "retries" 0) }}
 ---
+{{- $ready := dig "status" "readyReplicas" 0 $installed | int }}
+{{- if and (not $mayDeletePods) (gt $ready 0) (lt $ready (int $installed.spec.replicas)) }}
+# Pods that an interrupted scale-in has removed are not ready, so Helm would wait for them forever.
+{{- include "tsubame.job" (dict "root" . "hook" "pre-upgrade" "only" "rejoin" "retries" 0) }}
+---
+{{- end }}
 {{- if not .Release.IsInstall }}
 # Gives new pods their roles, and spreads the primaries over the zones. It is retried, because a
 # restart of a pod can interrupt it.

@@ -8,16 +8,19 @@ mod stages;
 use self::stages::{STAGES, Stage, Target};
 use super::{consistency, migrate, perform, plan, summarize, zones};
 use crate::common::topology::{self, Cluster, Member, unassigned_slots};
-use crate::common::{Error, Result, Session};
+use crate::common::{Error, Node, Result, Session};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The number of replicas per primary.
     #[arg(long, value_name = "N", default_value_t = 1)]
     replicas: usize,
-    /// Does nothing unless the cluster has a node at an address that is not listed.
+    /// Acts like --only-rejoin unless the cluster has a node at an address that is not listed.
     #[arg(long)]
     only_shrink: bool,
+    /// Only lets listed nodes that are empty join again, without a role. Ignores nodes that are down.
+    #[arg(long, conflicts_with = "only_shrink")]
+    only_rejoin: bool,
     /// Moves slots even if the target would exceed its maxmemory.
     #[arg(long)]
     allow_eviction: bool,
@@ -34,8 +37,18 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<()> {
     }
     if args.only_shrink && !has_unlisted_member(session, &args.nodes).await? {
         report.say("No node needs to be removed.");
-        return Ok(());
+    } else if !args.only_rejoin {
+        return resize(session, args).await;
     }
+    // The caller's next step may be the repair of the nodes that fail here.
+    if let Err(error) = rejoin_removed_nodes(session, &args.nodes).await {
+        report.say(&format!("Could not look for removed nodes: {error}"));
+    }
+    Ok(())
+}
+
+async fn resize(session: &Session, args: &Args) -> Result<()> {
+    let report = &session.report;
     let (mut cluster, mut target) = load(session, args).await?;
     let mut is_changed = false;
     for (index, stage) in STAGES.iter().enumerate() {
@@ -133,9 +146,18 @@ async fn check_health(cluster: &Cluster, target: &Target) -> Result<()> {
     Ok(())
 }
 
-/// Returns `true` if the cluster has a member at another address. Unlike [`load`], this accepts
-/// listed nodes that are down or do not exist yet.
+/// Returns `true` if the cluster has a member at another address.
 async fn has_unlisted_member(session: &Session, addresses: &[String]) -> Result<bool> {
+    let (_, members, _) = find_members(session, addresses).await?;
+    Ok(!members.iter().all(|member| addresses.iter().any(|name| member.has_name(name))))
+}
+
+/// Returns a member, all members that it knows, and the listed nodes that are up. Unlike [`load`],
+/// this accepts listed nodes that are down or do not exist yet.
+async fn find_members(
+    session: &Session,
+    addresses: &[String],
+) -> Result<(Node, Vec<Member>, Vec<Node>)> {
     let connections = addresses.iter().map(|address| session.connector.connect(address));
     let (mut nodes, mut cause) = (Vec::new(), "no listed node is in a cluster".to_owned());
     for connection in futures_util::future::join_all(connections).await {
@@ -148,9 +170,27 @@ async fn has_unlisted_member(session: &Session, addresses: &[String]) -> Result<
     if let Some(seed) = nodes.iter().find(|node| node.address == seed) {
         let members = topology::View::read(seed).await?.members;
         if members.iter().any(plan::has_slots) {
-            let is_listed = |member: &Member| addresses.iter().any(|name| member.has_name(name));
-            return Ok(!members.iter().all(is_listed));
+            return Ok((seed.clone(), members, nodes));
         }
     }
     Err(Error::Other(format!("cannot determine the members of the cluster: {cause}")))
+}
+
+/// Introduces the empty nodes that belong to no cluster. An orchestrator that has been interrupted
+/// before it deleted the removed nodes waits for them to be ready, which they are only as members.
+async fn rejoin_removed_nodes(session: &Session, addresses: &[String]) -> Result<()> {
+    let (seed, _, nodes) = find_members(session, addresses).await?;
+    for node in nodes.iter().filter(|_| !session.report.is_dry_run) {
+        // A node that is restarting joins by itself.
+        let Ok(view) = topology::View::read(node).await else { continue };
+        if let [own] = &view.members[..]
+            && own.slots.is_empty()
+            && node.info("keyspace").await?.key_count() == 0
+        {
+            let (ip, port) = (node.peer.ip().to_string(), node.peer.port().to_string());
+            seed.run("CLUSTER MEET", &[&ip, &port, &own.bus_port.to_string()]).await?;
+            session.report.say(&format!("{} joins the cluster again.", node.address));
+        }
+    }
+    Ok(())
 }
