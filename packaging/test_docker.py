@@ -113,7 +113,7 @@ def check_arguments(image: str, work: Path) -> None:
     assert_serves(f"{image} --requirepass {PASSWORD}")
     assert_serves(f"--volume {work}/redis.conf:/data/redis.conf:ro {image} /data/redis.conf")
     assert_serves(f"--entrypoint valkey-server {image} --requirepass {PASSWORD}")
-    assert_serves(f"{image} /usr/bin/{SERVER}")
+    assert_serves(f"{image} /usr/bin/{SERVER} --logfile /dev/stdout")
     for command, output in (("cluster resize --help", "Usage: tsubame cluster resize"),
                             ("redis-server --version", "Redis server v="),
                             ("redis-cli --version", "redis-cli 7.")):

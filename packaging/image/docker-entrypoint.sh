@@ -20,6 +20,10 @@ run_tsubame() { # NAME ARGUMENT...
     take_over appendonlydir
     take_over .
   fi
+  # Lets the server open `--logfile /dev/stdout`.
+  for stream in /proc/$$/fd/1 /proc/$$/fd/2; do
+    if [ -p "$stream" ] || [ -t "${stream##*/}" ]; then PATH=/usr/bin:/bin chown 999 "$stream" || true; fi
+  done
   # shellcheck disable=SC2086
   exec $as_user "$program" "$@"
 }
