@@ -200,16 +200,16 @@ impl Copier {
         if block.add_if_stub(entry) {
             return;
         }
+        let usage = Usage::from_access_bits(entry.access(), self.now_ms, &self.config);
         if entry.is_compact() {
             let mut copy = entry.expanded_copy();
-            return self.encode(&mut copy, block);
+            return match long_string(&copy) {
+                // `SharedState::release` would take a second reference for that of the keyspace.
+                Some(_) => self.send(Fragment::LongString(block.db, copy, usage)),
+                None => self.encode(&mut copy, block),
+            };
         }
-        let usage = Usage::from_access_bits(entry.access(), self.now_ms, &self.config);
-        let long = match entry.obj() {
-            Some(obj @ Obj::Raw(bytes)) if bytes.len() >= LONG_STRING_BYTES => Some(obj),
-            obj => obj.filter(|obj| matches!(obj, Obj::Long(_))),
-        };
-        if let Some(obj) = long {
+        if let Some(obj) = long_string(entry) {
             let copy = Entry::object(entry.key_bytes(), obj.clone(), entry.expires_at_ms());
             return self.send(Fragment::LongString(block.db, copy, usage));
         }
@@ -240,6 +240,14 @@ impl Copier {
         let output = |seq| RdbOutput { seq, db, encoder, shared, sender };
         self.shared.large_values.start(entry, bytes, output);
         Ok(())
+    }
+}
+
+/// Returns the value of an entry if the sequencer thread should encode it.
+fn long_string(entry: &Entry) -> Option<&Obj> {
+    match entry.obj() {
+        Some(obj @ Obj::Raw(bytes)) if bytes.len() >= LONG_STRING_BYTES => Some(obj),
+        obj => obj.filter(|obj| matches!(obj, Obj::Long(_))),
     }
 }
 

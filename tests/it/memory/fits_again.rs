@@ -147,10 +147,14 @@ struct Fixture {
 
 impl Fixture {
     fn new(options: &str) -> Self {
-        // Beside other tests, an unoptimized server takes a minute to load this much data.
-        TIMEOUT.set(5 * TEST_TIMEOUT);
         let seed = std::env::var("TSUBAME_MIXTURE_SEED")
             .map_or(rand::random(), |it| it.parse().expect("a seed"));
+        Self::with_seed(options, seed)
+    }
+
+    fn with_seed(options: &str, seed: u64) -> Self {
+        // Beside other tests, an unoptimized server takes a minute to load this much data.
+        TIMEOUT.set(5 * TEST_TIMEOUT);
         let rng = &mut StdRng::seed_from_u64(seed);
         let policies = ["noeviction", "allkeys-lru", "allkeys-lfu", "allkeys-lrm", "volatile-ttl"];
         let (policy, threads) =
@@ -216,7 +220,18 @@ fn data_fits_after_reads_rewrites_and_restarts() {
 #[test]
 #[ignore = "slow"]
 fn data_fits_after_a_full_sync_an_import_and_a_restore() {
-    let fixture = Fixture::new("");
+    check_sync_import_and_restore(&Fixture::new(""));
+}
+
+/// Regression test: the copy of a long compressed string counted towards the limit if the thread that
+/// writes the snapshot dropped it before the worker did. This mixture has a few among many small keys.
+#[test]
+#[ignore = "slow"]
+fn snapshots_of_long_compressed_strings_evict_nothing() {
+    check_sync_import_and_restore(&Fixture::with_seed("", 9_325_971_218_829_786_842));
+}
+
+fn check_sync_import_and_restore(fixture: &Fixture) {
     let (source, replica) = (&fixture.server, fixture.start_other());
     ok(&replica, &format!("REPLICAOF {}", address(source).replace(':', " ")));
     wait_until("the replica is in sync", || {
