@@ -49,8 +49,13 @@ struct FeedState {
 }
 
 /// The stream cannot continue for this replica. Holds the reason.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct FeedClosed(pub(super) &'static str);
+
+impl FeedClosed {
+    /// This is no fault. The replica reconnects at once and learns the new ID.
+    pub(super) const NEW_ID: Self = Self("the replication ID has changed");
+}
 
 impl DirectFeed {
     pub(super) fn new(
@@ -95,8 +100,7 @@ impl DirectFeed {
             return Err(FeedClosed("the part of the log that it needs is no longer retained"));
         }
         if !server.replication.history_matches(&self.id, reader.position()) {
-            // The replica reconnects at once and learns the new ID.
-            return Err(FeedClosed("the replication ID has changed"));
+            return Err(FeedClosed::NEW_ID);
         }
         Ok(())
     }

@@ -590,7 +590,15 @@ impl ReplicaFeed {
         let registration = FeedRegistration::new(self.server.clone(), direct_feed);
         loop {
             let parts = registration.feed.read_for_task(&self.server, SEND_CHUNK_BYTES);
-            let parts = parts.map_err(|FeedClosed(reason)| io::Error::other(reason))?;
+            let parts = match parts {
+                Ok(parts) => parts,
+                Err(closed) if closed == FeedClosed::NEW_ID => {
+                    let Replica { ip, port, .. } = &*self.replica;
+                    tracing::info!("Disconnecting replica {ip}:{port}: {}", closed.0);
+                    return Ok(());
+                }
+                Err(FeedClosed(reason)) => return Err(io::Error::other(reason)),
+            };
             if parts.is_empty() {
                 if self.server.is_stopping() {
                     return Ok(());
