@@ -51,7 +51,7 @@ pub(super) struct Parts {
 pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
     let Parts { config, commands, cluster, tiering, tls, users } = parts;
     let threads = polls.len();
-    share_retained_capacity(threads);
+    share_retained_capacity(threads, config.maxmemory.get());
     let registries = || polls.iter().map(Poll::registry);
     let mailbox = |registry| Waker::new(registry, EventLoop::wake_token()).map(WorkerMailbox::new);
     let input = |registry: &Registry| registry.try_clone().map(WorkerInput::new);

@@ -8,9 +8,11 @@ mod pressure;
 #[cfg(test)]
 mod tests;
 mod tier;
+mod write_only;
 
 pub use pressure::{MemoryPressure, pressure};
 pub use tier::{TierUsage, demotion_limit_bytes, demotion_target_bytes, memory_budget};
+pub use write_only::{CacheCounts, WriteOnlyDetector, unread_bytes};
 
 /// The *slack* is 1/N of a limit. Hot values are compacted within that distance of the limit, and
 /// writes may get that far ahead of an unfinished step.
@@ -64,6 +66,8 @@ pub struct Usage {
     pub needs_dictionary: bool,
     /// A key has been evicted within [`OVERFLOW_MS`].
     pub is_overflowing: bool,
+    /// The bytes that may stay pending because they will be evicted unread. See [`unread_bytes`].
+    pub unread: u64,
     /// The last search for expired keys and acknowledged feed entries is not recent.
     pub may_have_garbage: bool,
     /// The streams of change feeds may be in this memory.
@@ -169,6 +173,11 @@ pub fn shortage(limit: Limit, usage: &Usage) -> u64 {
     usage.used.saturating_sub(high_water(limit.hard.unwrap_or(u64::MAX)))
 }
 
+/// Returns how much an eviction should release.
+pub fn overshoot(limit: Limit, usage: &Usage) -> u64 {
+    excess(limit, usage, !usage.is_overflowing)
+}
+
 /// Returns `true` if a limit cannot be met by compaction, and may evict nothing.
 pub fn is_exhausted(limit: Limit, usage: &Usage) -> bool {
     limit.evicts == Evicts::Nothing && excess(limit, usage, true) > 0
@@ -202,7 +211,7 @@ fn high_water(limit: u64) -> u64 {
 /// Returns the pending bytes beyond those that may remain at the limit.
 #[inline]
 fn compactable(limit: u64, usage: &Usage, is_strict: bool) -> u64 {
-    let allowed = if is_strict { slack(limit) } else { limit / RESERVE_DIVISOR };
+    let allowed = if is_strict { slack(limit) } else { usage.unread.max(limit / RESERVE_DIVISOR) };
     let min = if usage.needs_dictionary { FIRST_DICTIONARY_BYTES_MIN } else { PENDING_BYTES_MIN };
     usage.pending.saturating_sub(allowed.max(min))
 }

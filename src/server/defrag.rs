@@ -2,7 +2,7 @@
 //! `dispatch/maintenance/defrag.rs` does the work. See `docs/internals/defragmentation.md`.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 
@@ -32,6 +32,7 @@ const DIRTY_BYTES_MIN: u64 = 2 << 20;
 pub struct DefragState {
     controller: Mutex<Controller>,
     cpu_percent: AtomicU64,
+    is_resting: AtomicBool,
     /// The number of trims so far. For each, every worker releases its caches.
     pub trims: AtomicU64,
     /// Measures the time during which passes run.
@@ -56,6 +57,8 @@ struct Controller {
     /// many fragmented bytes.
     backoff: Option<(u64, u64)>,
     purge: Option<JoinHandle<()>>,
+    /// The bytes that clients had sent when this last refreshed the allocator's statistics.
+    input_bytes: u64,
     trim_policy: TrimPolicy,
     trim: Option<TrimStep>,
 }
@@ -112,6 +115,11 @@ impl DefragState {
         self.cpu_percent.load(Ordering::Relaxed)
     }
 
+    /// Returns `true` if the server is idle, and should not read the allocator's statistics.
+    pub fn is_resting(&self) -> bool {
+        self.is_resting.load(Ordering::Relaxed)
+    }
+
     /// Returns a worker's part of the current pass. It is dropped when that ends.
     pub fn part(&self, worker: usize) -> Weak<Mutex<WorkerPass>> {
         self.controller.lock().pass.get(worker).map(Arc::downgrade).unwrap_or_default()
@@ -121,6 +129,14 @@ impl DefragState {
     pub fn tick(&self, server: &Server) {
         let mut controller = self.controller.lock();
         controller.advance_trim(server);
+        let is_resting = controller.trim.is_none()
+            && controller.pass.is_empty()
+            && !server.debug.forces_defrag.load(Ordering::Relaxed)
+            && controller.trim_policy.may_rest(monotonic_ms());
+        self.is_resting.store(is_resting, Ordering::Relaxed);
+        if is_resting {
+            return;
+        }
         let percent = controller.tick(server, self.cpu_percent());
         let was_running = self.cpu_percent.swap(percent, Ordering::Relaxed) > 0;
         if was_running != (percent > 0) {
@@ -141,6 +157,15 @@ impl Controller {
             return 0;
         }
         let maxmemory = config.maxmemory.get();
+        // A full cache becomes fragmented without a change of the memory in use.
+        let input_bytes = server.total(|worker| worker.net_input_bytes.get());
+        if maxmemory > 0
+            && input_bytes.abs_diff(self.input_bytes)
+                >= DIRTY_BYTES_MIN.max(maxmemory / DIRTY_DIVISOR)
+        {
+            self.input_bytes = input_bytes;
+            allocator::refresh();
+        }
         let is_tiered = server.engine.store.is_tiered();
         self.purge_if_needed(if is_tiered {
             memory_budget(maxmemory)
@@ -148,7 +173,11 @@ impl Controller {
             server.engine.store.compaction.memory_limit()
         });
         let max = config.active_defrag_cycle_max.get();
-        let effort = |it: Fragmentation| if is_forced { max } else { it.cpu_percent(config) };
+        // A container that is sized for the limit has little room beyond it.
+        let limit = server.engine.store.compaction.memory_limit();
+        let is_urgent = is_forced
+            || limit > 0 && allocator::arena_pages().map(|[active, _]| active).sum::<u64>() > limit;
+        let effort = |it: Fragmentation| if is_urgent { max } else { it.cpu_percent(config) };
         // A part is locked while its worker runs a slice.
         let is_complete = |part: &Arc<Mutex<WorkerPass>>| {
             part.try_lock().is_some_and(|part| part.shards.is_empty())

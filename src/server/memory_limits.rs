@@ -20,6 +20,8 @@ pub const CHECKED_VALUE_BYTES_MIN: usize = 64 << 10;
 pub struct LimitState {
     /// The Unix time of the last eviction, within a second.
     evicted_at_ms: AtomicU64,
+    /// See [`Usage::unread`](crate::memory_policy::Usage::unread). Only worker 0 writes it.
+    unread_bytes: AtomicU64,
     /// The limit for which there is a backlog, or 0, and the lowest value of that backlog.
     backlog_limit: AtomicU64,
     lowest_backlog: AtomicU64,
@@ -29,6 +31,24 @@ impl LimitState {
     #[inline]
     pub fn is_overflowing(&self, now_ms: u64) -> bool {
         now_ms.abs_diff(self.evicted_at_ms.load(Relaxed)) < OVERFLOW_MS
+    }
+
+    #[inline]
+    pub fn unread_bytes(&self) -> u64 {
+        self.unread_bytes.load(Relaxed)
+    }
+
+    pub fn set_unread_bytes(&self, bytes: u64) {
+        if bytes != self.unread_bytes() {
+            self.unread_bytes.store(bytes, Relaxed);
+        }
+    }
+
+    /// Makes the next eviction a first one again.
+    #[cold]
+    pub fn end_overflow(&self) {
+        self.evicted_at_ms.store(0, Relaxed);
+        self.set_unread_bytes(0);
     }
 
     pub fn record_eviction(&self, now_ms: u64) {

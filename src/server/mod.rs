@@ -375,7 +375,9 @@ impl Server {
     /// than workers allocate or free. The query is expensive, mainly because it pollutes the CPU
     /// caches.
     pub fn correct_accounting(&self) {
-        self.memory.accounting.correct();
+        if !self.memory.defrag.is_resting() {
+            self.memory.accounting.correct();
+        }
         self.clients.admin.end_period();
         self.clients.sentinel.end_period();
     }
@@ -396,7 +398,10 @@ impl Server {
         let used = self.memory.accounting.used();
         self.diagnostics.update_memory_peak(used);
         let since_start = used.saturating_sub(self.diagnostics.memory_at_start());
-        self.memory.huge_pages.lock().update(since_start, monotonic_ms());
+        if !self.memory.defrag.is_resting() {
+            let limit = self.engine.store.compaction.memory_limit();
+            self.memory.huge_pages.lock().update(since_start, limit, monotonic_ms());
+        }
         self.diagnostics.rates.sample(tsubame_base::sys::unix_us(), |measure| match measure {
             RateMetric::Commands => self.total(|worker| worker.commands_processed.get()),
             RateMetric::InputBytes => self.total(|worker| worker.net_input_bytes.get()),

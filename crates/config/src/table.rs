@@ -85,7 +85,7 @@ directives! {
     active_defrag_cycle_us: Int = int("active-defrag-cycle-us", 500, 0, 100000),
     /// Minimum amount of fragmented memory that starts defragmentation.
     active_defrag_ignore_bytes: Int<u64> =
-        memory("active-defrag-ignore-bytes", 8 * MB, 1, i64::MAX),
+        memory("active-defrag-ignore-bytes", 3 * MB, 1, i64::MAX),
     /// Maximum number of allocations that a defragmentation step examines. Capped at 64.
     active_defrag_max_scan_fields: Int = int("active-defrag-max-scan-fields", 1000, 1, i64::MAX),
     /// Fragmentation percentage at which defragmentation starts.

@@ -4,14 +4,19 @@
 
 use std::sync::atomic::Ordering;
 
+use tsubame_base::sys::allocator;
 use tsubame_base::sys::temporary::counted_balance;
-use tsubame_storage::keyspace::{Compressor, Depth, Sweep, SweepPosition, SweepStep, Urgency};
+use tsubame_storage::keyspace::{
+    Compressor, DbFilter, Depth, EvictionScope, Sweep, SweepPosition, SweepStep, Urgency,
+};
 
 use super::cycle::Cycle;
 use crate::dispatch::executor::Executor;
 use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
 use crate::dispatch::ticks_per_second;
-use crate::memory_policy::{Relief, Shortfall, usable_bytes};
+use crate::memory_policy::{
+    CacheCounts, Relief, Shortfall, WriteOnlyDetector, unread_bytes, usable_bytes,
+};
 use crate::server::RejectReason;
 use crate::server::command::Stop;
 
@@ -49,6 +54,8 @@ pub(in crate::dispatch) struct BackgroundSweep {
     visits: u64,
     /// The changes of all workers at the last tick.
     changes: u64,
+    /// Only worker 0 uses this.
+    write_only: WriteOnlyDetector,
 }
 
 /// The state of a worker's urgent sweep, which makes *revolutions* through all shards.
@@ -171,6 +178,10 @@ impl Executor {
             if limit == 0 || server.memory_above(usable_bytes(limit)) == 0 {
                 compaction.count_read_growth(u64::MAX);
             }
+            self.detect_write_only_cache();
+        }
+        if server.memory.limit_state.unread_bytes() > 0 {
+            return 0;
         }
         let state = &mut self.cron.sweep;
         let is_due =
@@ -198,6 +209,33 @@ impl Executor {
         let rate = if is_busy { BUSY_VISITS_PER_SECOND } else { VISITS_PER_SECOND };
         state.visits = rate.min(state.visits + rate / ticks_per_second(&server.config));
         BACKGROUND_PERCENT
+    }
+
+    fn detect_write_only_cache(&mut self) {
+        let (server, state) = (&self.server, &self.server.memory.limit_state);
+        let counts = CacheCounts {
+            evicted_keys: server.total(|worker| worker.evicted_keys.get()),
+            cold_lookups: server.total(|it| it.keyspace_misses.get() + it.cold_hits.get()),
+        };
+        let (store, max) = (&server.engine.store, server.config.maxmemory.get());
+        // Uncompressed values that cannot be evicted would displace all others.
+        let scope = EvictionScope::new(store, DbFilter::All);
+        let is_cache = state.is_overflowing(self.now_ms)
+            && !scope.has_rules
+            && !scope.policy.is_volatile()
+            && !store.compaction.is_forced
+            && store.compaction.memory_limit() == max;
+        let is_write_only =
+            self.cron.sweep.write_only.update(counts, is_cache.then(|| store.key_count()));
+        let active = || {
+            allocator::refresh();
+            allocator::arena_pages().map(|[active, _]| active).sum()
+        };
+        let (old, pending) = (state.unread_bytes(), store.compaction.pending_bytes());
+        state.set_unread_bytes(match is_write_only {
+            true => unread_bytes(max, old, pending, active),
+            false => 0,
+        });
     }
 
     pub(in crate::dispatch) fn run_sweep_slice(&mut self) -> TaskProgress {

@@ -19,7 +19,7 @@ pub(in crate::dispatch) const CORRECTION_AGE_MS: u64 = 10;
 /// A cycle repeats the correction this often while other threads keep freeing buffers.
 const CORRECTIONS_MAX: usize = 8;
 
-/// As in Redis, a cycle has time for this many evictions at any tenacity.
+/// At any tenacity, a cycle has time for this many runs of a step that evicts keys.
 const EVICTIONS_MIN: usize = 16;
 
 /// One run of the loop.
@@ -192,6 +192,7 @@ impl Executor {
             pending: pending_before.max(pending()),
             needs_dictionary: db.is_none() && store.compaction.dictionaries.generation() == 0,
             is_overflowing: self.limit_state(db).is_overflowing(self.now_ms),
+            unread: self.limit_state(db).unread_bytes(),
             may_have_garbage: self.cron.garbage.is_due(self.now_ms),
             has_feeds: tier.is_none() && server.config.change_feed.is_set(),
             has_quotas: db.is_none() && server.config.database_limits.has_quotas(),

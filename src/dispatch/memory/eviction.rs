@@ -1,4 +1,4 @@
-//! The steps that evict keys. Each run draws samples and evicts the best candidate.
+//! The steps that evict keys. Each run evicts the best of the sampled keys, in a batch.
 //!
 //! See `docs/internals/eviction.md`.
 
@@ -8,16 +8,19 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use smallvec::SmallVec;
-use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
+use tsubame_base::sys::lazy_free::{FreeGuard, FreeSequence, LARGE_BYTES, PendingFrees};
+use tsubame_base::sys::size_class;
 use tsubame_storage::keyspace::{
-    CandidateState, DbFilter, Entry, EvictableCounts, EvictionCandidate, EvictionPool,
-    EvictionScope,
+    CandidateState, DbFilter, EVICTION_BATCH_MAX, Entry, EvictableCounts, EvictionCandidate,
+    EvictionPool, EvictionScope,
 };
 
 use super::cycle::Cycle;
+use super::server::UNCHECKED_BYTES;
 use crate::dispatch::BackgroundWriter;
 use crate::dispatch::executor::Executor;
-use crate::memory_policy::{Relief, Shortfall};
+use crate::memory_policy::{Relief, Shortfall, overshoot};
+use crate::server::Server;
 
 /// Number of consecutive attempts without an evictable key after which eviction counts as blocked.
 /// This happens when the remaining keys are locked.
@@ -26,26 +29,22 @@ const EMPTY_ATTEMPTS_MAX: usize = 8;
 /// Limits the search for the last of a few keys, which may have been deleted since the census.
 const SAMPLE_ROUNDS_MAX: usize = 24;
 
-/// If the keys are evenly spread, the samples for several evictions are drawn together, up to this
-/// many. Their cache misses then overlap.
-const BATCH_SAMPLES_MAX: usize = 20;
-const BATCH_EVICTIONS_MAX: usize = 4;
+/// The samples for several evictions come from at most this many shards, and at most as many from each.
+const BATCH_SHARDS: usize = 16;
 
 /// Keys that are locked or in a busy shard are skipped while they make up at most 1/N of the
 /// eligible keys. Skipping more would evict other keys in their place.
 const SKIPPED_DIVISOR: u64 = 32;
 
 /// A *census* is a cached count of the evictable keys in each shard, used to weight the sampling.
-/// It is valid for one eviction attempt per N keys, up to `CENSUS_ATTEMPTS_MAX` attempts, and for
-/// at most `CENSUS_MS`.
+/// It is valid until 1/N of the keys have been evicted, and for at most `CENSUS_MS`.
 const CENSUS_DIVISOR: u64 = 32;
-const CENSUS_ATTEMPTS_MAX: u64 = 2048;
 const CENSUS_MS: u64 = 8;
 /// If databases have rules of their own, a census latches the shards, so it is taken less often.
 const LATCHED_CENSUS_MS: u64 = 100;
 
 /// Each eviction also makes room for reads to expand 1/N of the size of its entry.
-const READ_GROWTH_DIVISOR: usize = 4;
+const READ_GROWTH_DIVISOR: u64 = 4;
 
 /// From this number of workers on, they borrow a sampler for each eviction cycle, because its census
 /// takes 8 KB. They always borrow those for quotas.
@@ -61,12 +60,12 @@ pub(in crate::dispatch) struct Sampler {
     /// What the other fields belong to.
     scope: EvictionScope,
     pool: EvictionPool,
-    /// The further evictions whose samples have been offered to the pool already.
+    /// The evictions whose samples have been offered to the pool already.
     sampled_evictions: usize,
     rng: SmallRng,
     pub(in crate::dispatch) census: EvictableCounts,
     census_ms: u64,
-    /// The number of attempts for which the census remains valid.
+    /// The number of evictions or empty attempts for which the census remains valid.
     census_attempts: u64,
     /// A shard that was drawn but was busy. It is sampled next, because drawing again would bias
     /// eviction against idle shards.
@@ -79,6 +78,23 @@ pub(in crate::dispatch) struct Sampler {
     taken_at: u64,
     /// This eviction cycle frees space on the device of tiered storage.
     pub(in crate::dispatch) needs_records: bool,
+}
+
+/// The keys that one run has removed.
+struct Evicted<'a> {
+    frees: &'a PendingFrees,
+    /// Each with the estimated size of its value outside the entry.
+    entries: SmallVec<[(Entry, usize); EVICTION_BATCH_MAX]>,
+    bytes: u64,
+    /// Makes other workers wait until a large value has been freed.
+    freeing: Option<FreeGuard<'a>>,
+}
+
+impl<'a> Evicted<'a> {
+    fn new(server: &'a Server) -> Self {
+        let frees = &server.memory.accounting.frees;
+        Self { frees, entries: SmallVec::new(), bytes: 0, freeing: None }
+    }
 }
 
 impl Sampler {
@@ -99,6 +115,12 @@ impl Sampler {
         })
     }
 
+    /// Returns how many samples come from one shard. Keys with a common hash tag may have a similar
+    /// age, so a batch needs many shards.
+    fn run_len(&self) -> usize {
+        self.census.samples_per_shard().min(BATCH_SHARDS)
+    }
+
     /// Returns `true` if eviction may skip another `keys` eligible keys.
     fn may_skip(&self, keys: u64) -> bool {
         (self.skipped + self.census.locked() + keys) * SKIPPED_DIVISOR <= self.census.total()
@@ -114,7 +136,7 @@ impl Sampler {
 }
 
 impl Executor {
-    /// Tries to evict one key of `dbs`.
+    /// Tries to evict some keys of `dbs`.
     pub(super) fn evict_step(&mut self, cycle: &mut Cycle<'_>, dbs: DbFilter) -> Relief {
         let (free_sequence, hard, tier) = (cycle.free_sequence, cycle.limit.hard, cycle.usage.tier);
         let scope = EvictionScope::new(self.store(), dbs);
@@ -124,6 +146,8 @@ impl Executor {
         {
             return Err(Shortfall::Exhausted);
         }
+        // Other workers may be evicting for the same bytes.
+        let bytes = overshoot(cycle.limit, &cycle.usage).min(UNCHECKED_BYTES);
         let sampler = self.take_sampler(cycle, scope);
         sampler.needs_records = false;
         self.refresh_census(sampler)?;
@@ -132,11 +156,11 @@ impl Executor {
         {
             return Ok(());
         }
-        self.evict_sampled(sampler, free_sequence)?;
+        self.evict_sampled(sampler, bytes, free_sequence)?;
         if sampler.empty_attempts < EMPTY_ATTEMPTS_MAX { Ok(()) } else { Err(Shortfall::Waiting) }
     }
 
-    /// Tries to evict one key of the largest cache.
+    /// Tries to evict some keys of the largest cache.
     pub(super) fn evict_from_caches(&mut self, cycle: &mut Cycle<'_>) -> Relief {
         let mut caches = self.caches();
         caches.sort_by_cached_key(|db| self.store().totals.memory(*db));
@@ -206,21 +230,35 @@ impl Executor {
         self.server.worker_count() >= SHARING_WORKERS_MIN || matches!(scope.dbs, DbFilter::Only(_))
     }
 
-    /// Samples keys and evicts the best candidate, if there is one.
+    /// Samples keys and evicts the best candidate, if there is one. Evicts further ones of the same
+    /// batch until they add up to `bytes`.
     pub(in crate::dispatch) fn evict_sampled(
         &mut self,
         sampler: &mut Sampler,
+        bytes: u64,
         free_sequence: FreeSequence,
     ) -> Relief {
         self.fill_pool(sampler)?;
         sampler.empty_attempts += 1;
+        let server = self.server.clone();
+        let (mut evicted, mut result) = (Evicted::new(&server), Ok(()));
         while let Some(candidate) = sampler.pool.pop() {
-            if self.evict(sampler, candidate, free_sequence)? {
-                sampler.empty_attempts = 0;
+            match self.remove_candidate(sampler, candidate, free_sequence, &mut evicted) {
+                Ok(false) => continue,
+                Ok(true) => sampler.sampled_evictions -= 1,
+                Err(shortfall) => result = Err(shortfall),
+            }
+            if result.is_err() || sampler.sampled_evictions == 0 || evicted.bytes >= bytes {
                 break;
             }
         }
-        Ok(())
+        if !evicted.entries.is_empty() {
+            let further = evicted.entries.len() as u64 - 1;
+            sampler.census_attempts = sampler.census_attempts.saturating_sub(further);
+            (sampler.empty_attempts, result) = (0, Ok(()));
+        }
+        self.finish_eviction(sampler.scope, evicted);
+        result
     }
 
     /// Takes a new census if the last one is stale. Fails if there are no keys to sample.
@@ -240,8 +278,7 @@ impl Executor {
                 self.release();
                 counts
             });
-            let attempts = sampler.census.total() / CENSUS_DIVISOR;
-            sampler.census_attempts = attempts.clamp(1, CENSUS_ATTEMPTS_MAX);
+            sampler.census_attempts = (sampler.census.total() / CENSUS_DIVISOR).max(1);
             sampler.census_ms = self.now_ms;
         }
         if !sampler.may_skip(0) {
@@ -254,20 +291,21 @@ impl Executor {
         Ok(())
     }
 
-    /// Adds `maxmemory-samples` keys to the eviction pool. Independent draws can repeat a key, so
-    /// if there are no more keys than samples, this draws until it has seen them all.
+    /// Offers the pool `maxmemory-samples` keys for each eviction of the next batch, if the last batch
+    /// has ended. Independent draws can repeat a key, so if there are no more keys than samples,
+    /// this draws until it has seen them all.
     fn fill_pool(&mut self, sampler: &mut Sampler) -> Relief {
         let samples = self.server.config.maxmemory_samples.get() as u64;
         let samples = if sampler.scope.policy.is_random() { 1 } else { samples };
         let keys = sampler.census.total();
         if sampler.sampled_evictions > 0 && sampler.pool.has_at_least(1) {
-            sampler.sampled_evictions -= 1;
             return Ok(());
         } else if keys > samples {
-            let most = sampler.census.samples_per_shard().min(BATCH_EVICTIONS_MAX);
-            let evictions = (BATCH_SAMPLES_MAX / samples as usize).clamp(1, most);
-            self.sample_keys(sampler, evictions * samples as usize)?;
-            sampler.sampled_evictions = evictions - 1;
+            // A batch is so small a part of the keys that few are drawn twice.
+            let most = (keys / CENSUS_DIVISOR).min((BATCH_SHARDS * sampler.run_len()) as u64);
+            let evictions = (most / samples).clamp(1, EVICTION_BATCH_MAX as u64);
+            self.sample_keys(sampler, (evictions * samples) as usize)?;
+            sampler.sampled_evictions = evictions as usize;
             return Ok(());
         }
         sampler.pool.clear();
@@ -277,19 +315,21 @@ impl Executor {
                 break;
             }
         }
+        sampler.sampled_evictions = 1;
         Ok(())
     }
 
     /// Samples `count` keys and offers them to the eviction pool.
-    fn sample_keys(&mut self, sampler: &mut Sampler, count: usize) -> Relief {
-        let (scope, per_shard) = (sampler.scope, sampler.census.samples_per_shard());
-        let mut shards = SmallVec::<[usize; BATCH_SAMPLES_MAX]>::new();
-        while shards.len() < count {
+    fn sample_keys(&mut self, sampler: &mut Sampler, mut count: usize) -> Relief {
+        let (scope, per_shard) = (sampler.scope, sampler.run_len());
+        let mut shards = SmallVec::<[(usize, usize); BATCH_SHARDS]>::new();
+        while count > 0 {
             let retry_shard = sampler.retry_shard.take();
             let shard =
                 retry_shard.unwrap_or_else(|| sampler.census.sample_shard(&mut sampler.rng));
             if self.server.engine.store.shards.spin_lock(&mut self.held, shard) {
-                shards.resize(count.min(shards.len() + per_shard), shard);
+                shards.push((shard, count.min(per_shard)));
+                count = count.saturating_sub(per_shard);
             } else if retry_shard.is_some() && sampler.census.in_shard(shard) > 0
                 || !sampler.skip(shard)
             {
@@ -317,6 +357,22 @@ impl Executor {
         candidate: EvictionCandidate,
         free_sequence: FreeSequence,
     ) -> Result<bool, Shortfall> {
+        let server = self.server.clone();
+        let mut evicted = Evicted::new(&server);
+        let result = self.remove_candidate(sampler, candidate, free_sequence, &mut evicted);
+        self.finish_eviction(sampler.scope, evicted);
+        result
+    }
+
+    /// Adds the key of a candidate to a batch, and keeps its latch. Returns `false` if it is stale or
+    /// was skipped.
+    fn remove_candidate(
+        &mut self,
+        sampler: &mut Sampler,
+        candidate: EvictionCandidate,
+        free_sequence: FreeSequence,
+        evicted: &mut Evicted<'_>,
+    ) -> Result<bool, Shortfall> {
         let shard = self.store().shards.of_slot(candidate.slot);
         if !self.server.engine.store.shards.spin_lock(&mut self.held, shard) {
             if sampler.skip(shard) {
@@ -330,38 +386,39 @@ impl Executor {
         let (CandidateState::Evictable(bytes), true) =
             (ks.check_candidate(candidate, sampler.scope.policy), is_useful)
         else {
-            self.release();
             return Ok(false);
         };
         // Evicting one large value may be enough, so only one worker at a time may do so.
-        let is_large = bytes >= LARGE_BYTES;
-        let frees = is_large.then(|| self.server.memory.accounting.frees.clone());
-        let freeing = frees.as_ref().map(|frees| frees.try_start_exclusive(free_sequence));
-        if matches!(freeing, Some(None)) {
-            self.release();
-            sampler.pool.add(candidate);
-            return Err(Shortfall::Waiting);
-        }
-        let entry = self.keyspace(0).evict(candidate);
-        self.commit();
-        if let Some(entry) = entry {
-            let db = if let DbFilter::Only(db) = sampler.scope.dbs { Some(db) } else { None };
-            self.limit_state(db).record_eviction(self.now_ms);
-            if sampler.scope.has_rules {
-                self.server
-                    .databases
-                    .get(candidate.db)
-                    .evicted_keys
-                    .fetch_add(1, Ordering::Relaxed);
+        if bytes >= LARGE_BYTES {
+            evicted.freeing = evicted.frees.try_start_exclusive(free_sequence);
+            if evicted.freeing.is_none() {
+                sampler.pool.add(candidate);
+                return Err(Shortfall::Waiting);
             }
-            let growth = (entry.size() + bytes) / READ_GROWTH_DIVISOR;
-            self.store().compaction.count_read_growth(growth as u64);
+        }
+        let Some(entry) = self.keyspace(0).evict(candidate) else { return Ok(false) };
+        if sampler.scope.has_rules {
+            self.server.databases.get(candidate.db).evicted_keys.fetch_add(1, Ordering::Relaxed);
+        }
+        evicted.bytes += (size_class(entry.size()) + bytes) as u64;
+        evicted.entries.push((entry, bytes));
+        Ok(true)
+    }
+
+    /// Commits a batch, which releases its latches, and frees its entries.
+    fn finish_eviction(&mut self, scope: EvictionScope, mut evicted: Evicted<'_>) {
+        if evicted.entries.is_empty() {
+            return self.release();
+        }
+        self.commit();
+        let db = if let DbFilter::Only(db) = scope.dbs { Some(db) } else { None };
+        self.limit_state(db).record_eviction(self.now_ms);
+        self.store().compaction.count_read_growth(evicted.bytes / READ_GROWTH_DIVISOR);
+        for (entry, bytes) in evicted.entries.drain(..) {
             self.record_evicted_records(&entry, bytes);
-            self.free_evicted(entry, is_large);
+            self.free_evicted(entry, bytes >= LARGE_BYTES);
         }
         self.publish_memory();
-        drop(freeing);
-        Ok(true)
     }
 
     /// Frees an evicted entry. Small values are always freed inline, because eviction would have to

@@ -13,13 +13,13 @@ use super::eviction::Sampler;
 use crate::dispatch::BackgroundWriter;
 use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
-use crate::memory_policy::{Evicts, Limit, MemoryPressure, may_need_compaction};
+use crate::memory_policy::{Evicts, Limit, MemoryPressure, may_need_compaction, usable_bytes};
 use crate::server::RejectReason;
 use crate::server::command::{Command, Flags, Run, Stop, WaitReason};
 
 /// Far from `maxmemory`, a worker's *balance* (bytes allocated minus bytes freed) may grow by this
 /// much between two checks of one round.
-const UNCHECKED_BYTES: u64 = 16 << 10;
+pub(super) const UNCHECKED_BYTES: u64 = 16 << 10;
 
 /// A worker's view of the memory limit.
 #[derive(Debug, Default)]
@@ -77,6 +77,7 @@ impl Executor {
         match self.server.config.maxmemory.get() {
             0 => {
                 self.eviction.reset();
+                self.effects.tests_new_strings = false;
                 self.effects.cold_values.promotion = Promotion::Always;
                 self.server.memory.over_limit_timer.update(false, self.now_ms);
                 if let Some(limit) = self.soft_limit(self.store().compaction.memory_limit()) {
@@ -200,6 +201,12 @@ impl Executor {
         self.publish_memory();
         let lock_request = self.eviction.lock_request.take();
         let (pressure, usage) = self.enforce(None, limit);
+        if usage.unread > 0 && usage.used < usable_bytes(limit.soft) {
+            // Keys have been deleted, or the limit was raised. New data may fit if it is compact.
+            self.limit_state(None).end_overflow();
+        }
+        self.effects.tests_new_strings =
+            usage.is_overflowing && usage.unread == 0 && usage.tier.is_none();
         let (server, state) = (&self.server, &mut self.eviction);
         (state.pressure, state.checked_ms) = (pressure, self.now_ms);
         let max = limit.hard.or(usage.tier.map(|_| limit.soft)).unwrap_or(u64::MAX);

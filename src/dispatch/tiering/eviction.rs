@@ -76,7 +76,7 @@ impl Executor {
             if sampler.empty_attempts < RESIDENT_ATTEMPTS_MAX {
                 relief = self
                     .refresh_census(sampler)
-                    .and_then(|()| self.evict_sampled(sampler, free_sequence));
+                    .and_then(|()| self.evict_sampled(sampler, 0, free_sequence));
             }
         }
         if relief == Err(Shortfall::Exhausted) {

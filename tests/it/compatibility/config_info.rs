@@ -11,7 +11,7 @@ const OVERRIDDEN_DIRECTIVES: &[&str] =
 const OWN_DEFAULTS: &[(&str, &str)] = &[
     ("rdb-version-check", "auto"),
     ("activedefrag", "yes"),
-    ("active-defrag-ignore-bytes", "8388608"),
+    ("active-defrag-ignore-bytes", "3145728"),
     ("active-defrag-threshold-lower", "5"),
     ("active-defrag-threshold-upper", "20"),
     ("extended-redis-compatibility", "yes"),

@@ -222,6 +222,79 @@ fn full_cache_compresses_before_it_evicts_and_its_files_still_fit() {
     }
 }
 
+/// A cache of records with 2 MB for its data.
+struct Cache {
+    _server: Server,
+    client: Client,
+    written: usize,
+}
+
+impl Cache {
+    fn start(policy: &str) -> Self {
+        let server = start(&["--maxmemory-policy", policy]);
+        let mut client = server.client();
+        let max = number(&mut client, "used_memory") + (2 << 20);
+        assert_eq!(call(&mut client, &format!("CONFIG SET maxmemory {max}")), "+OK");
+        Self { _server: server, client, written: 0 }
+    }
+
+    /// Writes a thousand new keys, and returns the percentage of values that are compressed.
+    fn write(&mut self, looks_up: bool) -> u64 {
+        let (client, key) = (&mut self.client, |n| format!("k{}", self.written + n));
+        for_each(client, 1000, |n| vec!["SETEX".into(), key(n), "1000".into(), record(n)]);
+        // A key that is in use anyway gains nothing from a larger cache.
+        for_each(client, 100, |n| match looks_up {
+            true => vec!["GET".into(), key(n)],
+            false => vec!["GETSET".into(), "hot".into(), "1".into()],
+        });
+        self.written += 1000;
+        let keys: u64 = call(client, "DBSIZE")[1..].parse().expect("the reply is a number");
+        100 * number(client, "compressed_strings") / keys
+    }
+
+    fn start_write_only() -> Self {
+        let mut cache = Self::start("allkeys-lru");
+        wait_until("most values are compressed", || cache.write(false) > 80);
+        wait_until("compression has stopped", || cache.write(false) < 20);
+        cache
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
+fn overflowing_cache_compresses_only_while_its_keys_are_looked_up() {
+    let mut cache = Cache::start_write_only();
+    wait_until("compression has resumed", || cache.write(true) > 70);
+    assert!((0..20).all(|_| cache.write(true) > 60));
+}
+
+#[test]
+#[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
+fn data_fits_again_after_a_write_only_cache_gets_room() {
+    for flushes in [true, false] {
+        let Cache { _server, mut client, .. } = Cache::start_write_only();
+        let larger =
+            format!("CONFIG SET maxmemory {}", number(&mut client, "maxmemory") + (2 << 20));
+        assert_eq!(call(&mut client, if flushes { "FLUSHALL SYNC" } else { &larger }), "+OK");
+        let evicted = number(&mut client, "evicted_keys");
+        // Uncompressed, these take over 3 MB.
+        set_records(&mut client, 6000);
+        assert_eq!(number(&mut client, "evicted_keys"), evicted, "flushes: {flushes}");
+    }
+}
+
+/// Uncompressed values without a TTL would displace all others.
+#[test]
+#[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
+fn cache_with_a_volatile_policy_always_compresses() {
+    let mut cache = Cache::start("volatile-lru");
+    wait_until("keys are evicted", || {
+        cache.write(false);
+        number(&mut cache.client, "evicted_keys") > 0
+    });
+    assert!((0..30).all(|_| cache.write(false) > 60));
+}
+
 #[test]
 fn fields_of_a_compact_hash_expire() {
     let server = start(COMPACT_ALL);

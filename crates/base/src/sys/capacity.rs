@@ -11,6 +11,8 @@ use super::{TemporaryMemory, kind};
 /// needs. More workers divide it among themselves.
 const RETAINED_BYTES_MAX: usize = 64 * 1024;
 const RETAINED_BYTES_MIN: usize = 1024;
+/// A buffer retains at most one part in this many of `maxmemory`, or 8 KiB.
+const LIMIT_DIVISOR: usize = 1024;
 
 /// The excess capacity that a buffer may keep while its worker sleeps. A round that needs more
 /// takes much longer than an allocation.
@@ -18,10 +20,14 @@ const SLEEPING_EXCESS_BYTES: usize = 8 * 1024;
 
 static RETAINED_BYTES: AtomicUsize = AtomicUsize::new(RETAINED_BYTES_MAX);
 
-/// Divides the capacity that buffers may retain among the workers. Called before they start.
-pub fn share_retained_capacity(worker_count: usize) {
+/// Divides the capacity that buffers may retain among the workers. Called before they start. That
+/// capacity counts towards `maxmemory`, so a small limit reduces it.
+pub fn share_retained_capacity(worker_count: usize, maxmemory: u64) {
     let shares = if worker_count <= 2 { 1 } else { worker_count.next_power_of_two() };
-    RETAINED_BYTES.store((RETAINED_BYTES_MAX / shares).max(RETAINED_BYTES_MIN), Ordering::Relaxed);
+    let for_limit = (maxmemory as usize / LIMIT_DIVISOR).max(SLEEPING_EXCESS_BYTES);
+    let for_limit = if maxmemory == 0 { usize::MAX } else { 1 << for_limit.ilog2() };
+    let bytes = (RETAINED_BYTES_MAX / shares).min(for_limit);
+    RETAINED_BYTES.store(bytes.max(RETAINED_BYTES_MIN), Ordering::Relaxed);
 }
 
 /// Returns the capacity that each buffer of a worker may retain, which is a power of two.

@@ -32,6 +32,7 @@ static IS_SUSPENDED: AtomicBool = AtomicBool::new(false);
 #[derive(Debug, Default)]
 pub struct HugePagePolicy {
     next_sample_ms: u64,
+    limit: u64,
     is_enabled: bool,
     growing_until_ms: u64,
     /// The bytes in use and in resident pages when the usage last changed by [`GROWTH_BYTES`].
@@ -42,8 +43,10 @@ pub struct HugePagePolicy {
 }
 
 impl HugePagePolicy {
-    /// Suspends or resumes huge pages. `used` is the growth of the memory usage since startup.
-    pub fn update(&mut self, used: u64, now_ms: u64) {
+    /// Suspends or resumes huge pages. `used` is the growth of the memory usage since startup, and
+    /// `limit` is the memory limit, or 0.
+    pub fn update(&mut self, used: u64, limit: u64, now_ms: u64) {
+        self.limit = limit;
         if now_ms < self.next_sample_ms {
             return;
         }
@@ -80,8 +83,11 @@ impl HugePagePolicy {
             self.growing_until_ms = if has_grown { now_ms + GROWTH_MS } else { 0 };
             (self.used, self.resident) = (used, resident);
         }
+        // Growth fills the holes only if it can go on.
+        let has_room =
+            self.limit == 0 || resident + ENABLE_THRESHOLD_BYTES + threshold < self.limit;
         used > threshold.max(ENABLE_THRESHOLD_BYTES)
-            && (now_ms < self.growing_until_ms || holes <= active / HOLES_DIVISOR)
+            && (now_ms < self.growing_until_ms && has_room || holes <= active / HOLES_DIVISOR)
     }
 }
 
@@ -139,6 +145,14 @@ mod tests {
             let used = arenas.iter().map(|[active, _]| active << 20).sum();
             let arenas = arenas.iter().map(|pages| pages.map(|megabytes| megabytes << 20));
             assert_eq!(policy.decide(used, time * GROWTH_MS, arenas), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn growth_does_not_count_near_the_memory_limit() {
+        for (limit, expected) in [(64 << 20, false), (128 << 20, true)] {
+            let mut policy = HugePagePolicy { limit, ..HugePagePolicy::default() };
+            assert_eq!(policy.decide(40 << 20, 0, [[40 << 20, 0]].into_iter()), expected);
         }
     }
 

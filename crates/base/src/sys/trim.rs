@@ -6,6 +6,9 @@
 
 /// The time without commands or a change of the memory in use after which a server is idle.
 const IDLE_MS: u64 = 200;
+/// An idle server reads the allocator's statistics only at the start of each period.
+const REST_PERIOD_MS: u64 = 20_000;
+const AWAKE_MS: u64 = 2000;
 /// A smaller change of the memory in use is not activity.
 const ACTIVITY_BYTES_MIN: u64 = 64 << 10;
 /// A trim requires that the memory in use has changed by this much, and by one part in this many.
@@ -59,11 +62,26 @@ impl TrimPolicy {
         self.trimmed_bytes = Some(used);
         Some(trim)
     }
+
+    /// Returns `true` if the server has been idle for so long that the allocator's statistics need
+    /// no attention. They are still checked now and then, because any thread can allocate.
+    pub fn may_rest(&self, now_ms: u64) -> bool {
+        self.trimmed_bytes.is_some()
+            && now_ms.saturating_sub(self.active.now_ms) % REST_PERIOD_MS >= AWAKE_MS
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn idle_server_rests_for_most_of_each_period() {
+        let mut policy = TrimPolicy::default();
+        policy.update(Sample { now_ms: 5000, used_bytes: 0, commands: 1 });
+        let rests = [6000, 8000, 26_000, 28_000].map(|now_ms| policy.may_rest(now_ms));
+        assert_eq!(rests, [false, true, false, true]);
+    }
 
     #[test]
     fn server_trims_once_when_it_is_idle_after_a_change() {

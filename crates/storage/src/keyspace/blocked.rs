@@ -217,7 +217,7 @@ impl Waiters {
 
     /// Adds the shards that may be needed to serve the waiters of this shard.
     pub fn extend_lock_set(&self, set: &mut ShardSet) {
-        set.insert_all(&self.cross_shard.shards);
+        self.cross_shard.shards.iter().for_each(|shards| set.insert_all(shards));
     }
 
     /// Returns the keys that have blocked clients, in the databases that `is_selected` accepts.
@@ -231,8 +231,9 @@ impl Waiters {
 /// before it serves a waiter, so that union is cached here.
 #[derive(Debug, Default)]
 struct CrossShardWaits {
-    /// The union of their shards. It may still include shards of removed waits.
-    shards: ShardSet,
+    /// The union of their shards. It may still include shards of removed waits. Most shards never
+    /// need one.
+    shards: Option<Box<ShardSet>>,
     /// Number of entries in all queues of the shard.
     entries: usize,
     /// Number of those that need more than one shard.
@@ -246,7 +247,7 @@ impl CrossShardWaits {
         self.entries += 1;
         if let Some(shards) = &waiter.shards {
             self.count += 1;
-            self.shards.insert_all(shards);
+            self.shards.get_or_insert_default().insert_all(shards);
         }
     }
 
@@ -261,9 +262,9 @@ impl CrossShardWaits {
     /// Recomputes the union from all entries, if that has an amortized constant cost per removal.
     fn refresh<'a>(&mut self, entries: impl Iterator<Item = &'a Arc<Waiter>>) {
         if self.removed > 0 && (self.count == 0 || self.removed >= self.entries) {
-            (self.removed, self.shards) = (0, ShardSet::EMPTY);
+            (self.removed, self.shards) = (0, None);
             let sets = entries.filter_map(|waiter| waiter.shards.as_deref()).take(self.count);
-            sets.for_each(|shards| self.shards.insert_all(shards));
+            sets.for_each(|shards| self.shards.get_or_insert_default().insert_all(shards));
         }
     }
 }
@@ -380,6 +381,6 @@ mod tests {
             after_each,
             [&[0, 1, 2, 3, 4][..], &[0, 1, 2, 3, 4], &[0, 1, 2, 3, 4], &[0, 3, 4]]
         );
-        assert!(waiters.cross_shard.shards.is_empty());
+        assert!(waiters.cross_shard.shards.is_none());
     }
 }

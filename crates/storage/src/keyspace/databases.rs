@@ -23,28 +23,35 @@ pub struct Databases {
     others: BTreeMap<u16, Box<Db>>,
     /// The number of the database in `others` that was last borrowed mutably.
     last_borrowed: u16,
-    /// Returned in place of databases that do not exist.
-    empty: Db,
-    layout: Layout,
+    empty: Arc<EmptyDb>,
     /// The total key counts of these databases.
     count: Arc<ShardCount>,
 }
 
+/// Returned in place of databases that do not exist. All shards share it.
+pub(super) struct EmptyDb(Db);
+
+#[expect(unsafe_code, reason = "a copy for each shard would take a third of a megabyte")]
+// SAFETY: only the entries, the snapshot and the listings of a `Db` are not `Sync`. This one is
+// never borrowed mutably, so it has none.
+unsafe impl Sync for EmptyDb {}
+
+impl EmptyDb {
+    pub(super) fn new(layout: Layout) -> Arc<Self> {
+        Arc::new(Self(Db::new(layout, Arc::default(), 0)))
+    }
+}
+
 impl Databases {
-    pub(super) fn new(layout: Layout, count: Arc<ShardCount>) -> Self {
-        Self {
-            zero: Db::new(layout, count.clone(), 0),
-            others: BTreeMap::new(),
-            last_borrowed: 0,
-            empty: Db::new(layout, count.clone(), 0),
-            layout,
-            count,
-        }
+    /// The databases get the layout of `empty`.
+    pub(super) fn new(empty: Arc<EmptyDb>, count: Arc<ShardCount>) -> Self {
+        let zero = Db::new(empty.0.layout, count.clone(), 0);
+        Self { zero, others: BTreeMap::new(), last_borrowed: 0, empty, count }
     }
 
     /// Creates an empty set with the same layout and a separate total.
     pub(super) fn new_staging(&self) -> Self {
-        Self::new(self.layout, self.count.new_staging())
+        Self::new(self.empty.clone(), self.count.new_staging())
     }
 
     #[inline]
@@ -60,7 +67,7 @@ impl Databases {
 
     #[inline(never)]
     fn other(&self, number: u16) -> &Db {
-        self.others.get(&number).map_or(&self.empty, |db| db)
+        self.others.get(&number).map_or(&self.empty.0, |db| db)
     }
 
     #[inline(never)]
@@ -69,7 +76,7 @@ impl Databases {
         if previous != number && self.others.get(&previous).is_some_and(|db| db.is_unused()) {
             self.others.remove(&previous);
         }
-        let create = || Box::new(Db::new(self.layout, self.count.clone(), number));
+        let create = || Box::new(Db::new(self.empty.0.layout, self.count.clone(), number));
         self.others.entry(number).or_insert_with(create)
     }
 
@@ -126,7 +133,7 @@ impl Databases {
 
     /// Replaces a database with an empty one, and returns it with its indexes and its snapshot.
     pub(super) fn detach(&mut self, number: u16) -> Db {
-        let empty = Db::new(self.layout, self.count.clone(), number);
+        let empty = Db::new(self.empty.0.layout, self.count.clone(), number);
         let mut detached = mem::replace(self.get_mut(number), empty);
         detached.counts.move_to(Arc::default(), number);
         detached
@@ -142,7 +149,7 @@ impl Databases {
         if a == b || self.get(a).is_unused() && self.get(b).is_unused() {
             return;
         }
-        let mut db = Db::new(self.layout, self.count.clone(), a);
+        let mut db = Db::new(self.empty.0.layout, self.count.clone(), a);
         for number in [a, b, a] {
             db.counts.move_to(self.count.clone(), number);
             mem::swap(&mut db, self.get_mut(number));
@@ -176,7 +183,7 @@ mod tests {
         fn only_used_databases_are_stored(ops in vec((0..4, 0u16..6, 0u16..6), 0..60)) {
             let totals = Arc::new(KeyTotals::new(6));
             let count = ShardCount::new(Arc::default(), None, Some((totals.clone(), 0)));
-            let mut dbs = Databases::new(Layout::Single, count.clone());
+            let mut dbs = Databases::new(EmptyDb::new(Layout::Single), count.clone());
             let (mut model, key) = (BTreeSet::new(), Key::new(b"k"));
             for (op, a, b) in ops {
                 match op {

@@ -60,7 +60,7 @@ pub type TableId = usize;
 
 /// One database of one shard.
 pub struct Db {
-    layout: Layout,
+    pub(super) layout: Layout,
     /// Empty until the first key is inserted.
     pub(super) tables: Box<[Table<Entry>]>,
     keys: usize,

@@ -37,6 +37,9 @@ const SKEW_FACTOR_MAX: u64 = 4;
 /// The locked keys of a shard that are examined to estimate how many of them are eligible.
 const LOCKED_SAMPLES: usize = 8;
 
+/// The most keys that are chosen, or evicted, together.
+pub const EVICTION_BATCH_MAX: usize = 32;
+
 /// The databases that an eviction cycle takes keys from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DbFilter {
@@ -208,8 +211,8 @@ pub struct EvictionCandidate {
 pub struct EvictionPool(Vec<EvictionCandidate>);
 
 impl EvictionPool {
-    /// The same size as in Redis and Valkey.
-    const LEN_MAX: usize = 16;
+    /// A batch, and as many further candidates as Redis and Valkey keep.
+    const LEN_MAX: usize = EVICTION_BATCH_MAX + 16;
 
     /// Adds a candidate, and drops the worst one if the pool is full.
     pub fn add(&mut self, candidate: EvictionCandidate) {
@@ -242,6 +245,21 @@ impl EvictionPool {
     /// Returns `true` if the pool has `keys` candidates, or is full.
     pub fn has_at_least(&self, keys: u64) -> bool {
         self.0.len() as u64 >= keys.min(Self::LEN_MAX as u64)
+    }
+
+    /// Adds the best of some entries, each with its score and database. Only those are hashed.
+    fn add_best(&mut self, entries: &mut [(u64, u16, Ref<'_, Entry>)]) {
+        let worse = entries.len().saturating_sub(Self::LEN_MAX);
+        if worse > 0 {
+            entries.select_nth_unstable_by_key(worse, |it| it.0);
+            entries[worse..].sort_unstable_by_key(|it| it.0);
+        }
+        for &(score, db, ref entry) in entries[worse..].iter().rev() {
+            if self.would_accept(score) {
+                let Key { hash, slot, .. } = Key::new(entry.key_bytes());
+                self.add(EvictionCandidate { score, db, slot, hash });
+            }
+        }
     }
 }
 
@@ -314,56 +332,61 @@ impl<'a> EvictionOrder<'a> {
 }
 
 impl Keyspace<'_> {
-    /// Samples one key for each item of the latched `shards` and offers it to the pool. Returns
-    /// `false` if one of the shards has no eligible key.
+    /// Samples some keys in each of the latched `shards`, given with that number, and offers them to
+    /// the pool. Returns `false` if one of the shards has no eligible key.
     pub fn sample_for_eviction(
         &mut self,
-        shards: &[usize],
+        shards: &[(usize, usize)],
         scope: EvictionScope,
         pool: &mut EvictionPool,
         rng: &mut SmallRng,
     ) -> bool {
-        let access = self.access_clock();
-        let mut offer = |db: u16, entry: &Entry| {
-            let score = score(scope.policy, access, entry);
-            if pool.would_accept(score) {
-                let Key { hash, slot, .. } = Key::new(entry.key_bytes());
-                pool.add(EvictionCandidate { score, db, slot, hash });
-            }
-        };
-        let mut all_sampled = true;
-        let mut dense = SmallVec::<[(usize, u16, TableId, bool); 20]>::new();
-        for &shard in shards {
-            let Some((db, table, volatile)) = self.sample_table(shard, scope, rng) else {
-                all_sampled = false;
-                continue;
-            };
-            if scope.has_rules && self.shard(shard).db(db).counts.blessed(Some(table), volatile) > 0
-            {
-                let table = &mut self.shard_mut(shard).db_mut(db).tables[table];
-                sample_unblessed(table, volatile, rng).inspect(|entry| offer(db, entry));
-                continue;
-            }
-            let shard_db = self.shard_mut(shard).db_mut(db);
-            if shard_db.counts.in_table(table, volatile) * DENSE_RATIO
-                >= shard_db.counts.in_table(table, false)
-            {
-                dense.push((shard, db, table, volatile));
-            } else if let Some(entry) = shard_db.tables[table].random_expiring(rng) {
-                offer(db, &entry);
+        let (access, mut all_sampled) = (self.access_clock(), true);
+        let mut runs = SmallVec::<[(usize, u16, TableId, bool, usize); EVICTION_BATCH_MAX]>::new();
+        for &(shard, mut count) in shards {
+            while count > 0 {
+                let Some((db, table, volatile)) = self.sample_table(shard, scope, rng) else {
+                    all_sampled = false;
+                    break;
+                };
+                let shard_keys = self.store.counts[shard].get(volatile);
+                let Db { counts, tables, .. } = self.shard_mut(shard).db_mut(db);
+                let (keys, all) = (counts.in_table(table, volatile), counts.in_table(table, false));
+                // The keys of another table may be older, so each sample draws its own.
+                let samples = if keys == shard_keys { count } else { 1 };
+                let entry = if scope.has_rules && counts.blessed(Some(table), volatile) > 0 {
+                    sample_unblessed(&mut tables[table], volatile, rng)
+                } else if keys * DENSE_RATIO < all {
+                    tables[table].random_expiring(rng)
+                } else {
+                    runs.push((shard, db, table, volatile, samples));
+                    count -= samples;
+                    continue;
+                };
+                if let Some(entry) = entry {
+                    pool.add_best(&mut [(score(scope.policy, access, &entry), db, entry)]);
+                }
+                count -= 1;
             }
         }
         // Prefetch all entries before reading any, so that the cache misses overlap.
-        let mut entries = SmallVec::<[(u16, Ref<'_, Entry>); 20]>::new();
-        for (shard, db, table, volatile) in dense {
-            let table = &self.shard(shard).db(db).tables[table];
-            let mut draws = std::iter::from_fn(|| table.random(rng));
-            if let Some(entry) = draws.find(|entry| !volatile || entry.expires_at_ms().is_some()) {
-                entries.push((db, entry));
+        let mut entries = Vec::with_capacity(runs.iter().map(|it| it.4).sum());
+        for (shard, db, table, volatile, count) in runs {
+            let Db { counts, tables, .. } = self.shard(shard).db(db);
+            let (keys, all) = (counts.in_table(table, volatile), counts.in_table(table, false));
+            if !volatile || keys == all {
+                tables[table].random_run(rng, count, |entry| {
+                    prefetch_line(entry.address());
+                    entries.push((0, db, entry));
+                });
+            } else {
+                let draws = std::iter::from_fn(|| tables[table].random(rng));
+                let draws = draws.filter(|it| it.expires_at_ms().is_some());
+                entries.extend(draws.take(count).map(|entry| (0, db, entry)));
             }
         }
-        entries.iter().for_each(|(_, entry)| prefetch_line(entry.address()));
-        entries.iter().for_each(|(db, entry)| offer(*db, entry));
+        entries.iter_mut().for_each(|it| it.0 = score(scope.policy, access, &it.2));
+        pool.add_best(&mut entries);
         all_sampled
     }
 
@@ -521,8 +544,8 @@ mod tests {
     #[test]
     fn pool_keeps_the_best_candidates_without_duplicates() {
         let mut pool = EvictionPool::default();
-        for n in 0..40u64 {
-            pool.add(candidate(n * 7 % 40, n));
+        for n in 0..100u64 {
+            pool.add(candidate(n * 7 % 100, n));
         }
         pool.add(candidate(1000, 3));
         pool.add(candidate(2000, 3));
@@ -531,6 +554,6 @@ mod tests {
         assert_eq!(scores[0], 2000);
         assert!(!scores.contains(&1000));
         assert!(scores.is_sorted_by(|a, b| a >= b), "{scores:?}");
-        assert!(scores.iter().all(|score| *score >= 23), "{scores:?}");
+        assert!(scores.iter().all(|score| *score >= 53), "{scores:?}");
     }
 }

@@ -72,8 +72,8 @@ pub use entry::{
 };
 pub use events::{Event, Invalidation, NotifyClass, Subkeys};
 pub use evict::{
-    CandidateState, DbFilter, EvictableCounts, EvictionCandidate, EvictionOrder, EvictionPool,
-    EvictionScope,
+    CandidateState, DbFilter, EVICTION_BATCH_MAX, EvictableCounts, EvictionCandidate,
+    EvictionOrder, EvictionPool, EvictionScope,
 };
 pub use expire::{ExpiryPolicy, VolatileCounts};
 pub use fields::{may_have_field_ttls, may_have_member_ttls};

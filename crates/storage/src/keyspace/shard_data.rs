@@ -6,8 +6,8 @@ use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotSink};
 
 use super::blocked::Waiters;
 use super::counts::ShardCount;
-use super::databases::Databases;
-use super::db::{Db, Layout};
+use super::databases::{Databases, EmptyDb};
+use super::db::Db;
 use super::entry::into_obj_mut;
 use super::expire::ExpireCursor;
 use super::key::Key;
@@ -34,9 +34,9 @@ pub struct ShardData {
 }
 
 impl ShardData {
-    pub(super) fn new(layout: Layout, count: Arc<ShardCount>) -> Self {
+    pub(super) fn new(empty: Arc<EmptyDb>, count: Arc<ShardCount>) -> Self {
         Self {
-            dbs: Databases::new(layout, count),
+            dbs: Databases::new(empty, count),
             staged: None,
             locked: LockedKeys::default(),
             waiters: Waiters::default(),

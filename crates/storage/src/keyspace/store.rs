@@ -10,6 +10,7 @@ use tsubame_config::Config;
 
 use super::compact::Compaction;
 use super::counts::ShardCount;
+use super::databases::EmptyDb;
 use super::db::{Layout, TableId};
 use super::documents::DocumentReaders;
 use super::locks::LockedCounts;
@@ -102,8 +103,9 @@ impl Store {
                 totals,
             )
         }));
+        let empty = EmptyDb::new(layout);
         let shards = Shards::new(count, latching_threads == 1, |shard| {
-            ShardData::new(layout, counts[shard].clone())
+            ShardData::new(empty.clone(), counts[shard].clone())
         });
         let min_expiries = (0..count).map(|_| AtomicU64::new(u64::MAX)).collect();
         let selected = (0..databases).map(|db| AtomicBool::new(db == 0)).collect();

@@ -72,6 +72,8 @@ pub struct Effects {
     pub locks: LockSet,
     pub cold_values: LoadedValues,
     pub expansions: Expansions,
+    /// A sweep will soon try each new value, so those that look random are rejected at once.
+    pub tests_new_strings: bool,
     pub documents: ChangedDocuments,
     pub(super) measured_writes: Vec<MeasuredWrite>,
     pub(super) indexed_writes: Vec<IndexedWrite>,
@@ -103,6 +105,7 @@ impl Effects {
     pub fn check_capacity(&mut self, check: &mut CapacityCheck) {
         let Self {
             needs_acks: _,
+            tests_new_strings: _,
             ready,
             events,
             garbage,
@@ -460,6 +463,9 @@ impl<'a> Keyspace<'a> {
         };
         stats.keyspace_hits.add(1);
         if touch {
+            if found.is_idle() {
+                stats.cold_hits.add(1);
+            }
             // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
             unsafe { found.record_access(|bits| access.after_access(bits)) };
             // SAFETY: as above.
@@ -574,7 +580,12 @@ impl<'a> Keyspace<'a> {
         key: &Key<'_>,
     ) -> Result<Option<&mut T>, WrongType> {
         self.start_write::<T>(key);
+        let stats = self.stats;
         let Some(mut entry) = self.find_live_mut(key) else { return Ok(None) };
+        if entry.is_idle() {
+            // Commands such as `LPOP` read too.
+            stats.cold_hits.add(1);
+        }
         touch(access, &mut entry);
         into_typed_mut(entry).map(Some)
     }
@@ -643,6 +654,9 @@ impl<'a> Keyspace<'a> {
         if !self.store.is_tiered() {
             // The urgent sweep spares a new key only if it has been accessed again.
             entry.mark_idle();
+        }
+        if self.effects.tests_new_strings {
+            entry.reject_if_random();
         }
         let db = self.db;
         if self.effects.undo.is_active() {

@@ -163,6 +163,8 @@ worker_stats! {
     net_output_bytes,
     keyspace_hits,
     keyspace_misses,
+    /// Lookups of keys that had not been used since their creation, or since a sweep passed them.
+    cold_hits,
     expired_keys,
     /// Errors from replayed commands, such as those received from a primary.
     unexpected_error_replies,

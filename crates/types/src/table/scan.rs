@@ -109,18 +109,51 @@ impl<P: Pointer> Table<P> {
 
     /// Returns a uniformly random entry.
     pub fn random<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<Ref<'_, P>> {
+        let (segment, Slot { bucket, slot }) = self.random_slot(rng)?;
+        // SAFETY: the index is in bounds of a live segment, and `&self` excludes writers.
+        let bucket = unsafe { segment.bucket(bucket) };
+        // SAFETY: the pointer comes from an occupied slot of the borrowed table.
+        Some(unsafe { Ref::new(bucket.pointer(slot)) })
+    }
+
+    /// Visits a uniformly random entry and those that follow it in its segment, which is taken as a
+    /// ring: `count` in all, or the whole segment. The entries themselves are not read.
+    pub fn random_run<'t, R: RngCore + ?Sized>(
+        &'t self,
+        rng: &mut R,
+        mut count: usize,
+        mut visit: impl FnMut(Ref<'t, P>),
+    ) {
+        let Some((segment, first)) = self.random_slot(rng) else { return };
+        let buckets = segment.shape().buckets();
+        for (step, index) in (first.bucket..buckets).chain(0..=first.bucket).enumerate() {
+            // SAFETY: the index is in bounds of a live segment, and `&self` excludes writers.
+            let bucket = unsafe { segment.bucket(index) };
+            // The first bucket is also the last one.
+            let is_due =
+                |slot: &usize| index != first.bucket || (*slot >= first.slot) == (step == 0);
+            for slot in bucket.occupied().filter(is_due) {
+                let Some(rest) = count.checked_sub(1) else { return };
+                count = rest;
+                // SAFETY: the pointer comes from an occupied slot of the borrowed table.
+                visit(unsafe { Ref::new(bucket.pointer(slot)) });
+            }
+        }
+    }
+
+    /// Returns a uniformly random occupied slot.
+    #[inline]
+    fn random_slot<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<(Segment, Slot)> {
         if self.is_empty() {
             return None;
         }
         // Tables are almost always at least a quarter full, so a few attempts suffice.
         for _ in 0..64 {
             let Some((segment, bucket)) = self.random_bucket(rng) else { break };
-            // SAFETY: the index is in bounds of a live segment, and `&self` excludes writers.
-            let bucket = unsafe { segment.bucket(bucket) };
             let slot = rng.random_range(0..SLOTS);
-            if bucket.occupied().contains(slot) {
-                // SAFETY: the pointer comes from an occupied slot of the borrowed table.
-                return Some(unsafe { Ref::new(bucket.pointer(slot)) });
+            // SAFETY: the index is in bounds of a live segment, and `&self` excludes writers.
+            if unsafe { segment.bucket(bucket) }.occupied().contains(slot) {
+                return Some((segment, Slot { bucket, slot }));
             }
         }
         self.random_by_count(rng)
@@ -146,9 +179,9 @@ impl<P: Pointer> Table<P> {
         None
     }
 
-    /// The fallback of `random`: picks a random index and counts up to it.
+    /// The fallback of `random_slot`: picks a random index and counts up to it.
     #[cold]
-    fn random_by_count<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<Ref<'_, P>> {
+    fn random_by_count<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<(Segment, Slot)> {
         let mut skip = rng.random_range(0..self.len());
         for (_, location) in self.segments() {
             match self.segment_info(location).exact_count() {
@@ -162,8 +195,7 @@ impl<P: Pointer> Table<P> {
                 // SAFETY: the index is in bounds of a live segment, and `&self` excludes writers.
                 let bucket = unsafe { location.segment.bucket(index) };
                 match bucket.occupied().nth(skip) {
-                    // SAFETY: the pointer comes from an occupied slot of the borrowed table.
-                    Some(slot) => return Some(unsafe { Ref::new(bucket.pointer(slot)) }),
+                    Some(slot) => return Some((location.segment, Slot { bucket: index, slot })),
                     None => skip -= bucket.occupied().count(),
                 }
             }

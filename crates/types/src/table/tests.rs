@@ -402,6 +402,20 @@ fn random_is_uniform() {
 }
 
 #[test]
+fn random_runs_are_uniform_and_repeat_no_entry() {
+    for (n, count) in [(1, 5), (10, 3), (10, 20), (100, 20), (20_000, 3)] {
+        check_uniform(n, |table, rng, take| {
+            let mut run = Vec::new();
+            table.random_run(rng, count, |entry| run.push(entry.0.value));
+            assert_eq!(HashSet::<&u64>::from_iter(&run).len(), count.min(n as usize));
+            assert_eq!(run.len(), count.min(n as usize));
+            // The entries of one run are not independent draws.
+            take(run[rng.random_range(0..run.len())]);
+        });
+    }
+}
+
+#[test]
 fn random_is_uniform_after_most_entries_were_removed() {
     let mut table = Table::new();
     (0..10_000).for_each(|n| insert(&mut table, n));

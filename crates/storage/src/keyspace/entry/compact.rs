@@ -211,6 +211,18 @@ impl Entry {
         }
     }
 
+    /// Marks a string that [`Entry::compress`] would reject at first sight. That is much cheaper
+    /// while its bytes are in the CPU cache.
+    #[inline(never)]
+    pub(in crate::keyspace) fn reject_if_random(&mut self) {
+        if !self.is_compact()
+            && self.pending_bytes() > 0
+            && matches!(self.value(), ValueRef::Bytes(text) if codec::looks_random(text))
+        {
+            self.set_incompressible(true);
+        }
+    }
+
     /// Moves a compressed value to the current dictionary, unless it would grow by more than its
     /// share of the old one. Returns `true` if it did.
     pub(in crate::keyspace) fn recompress(&mut self, compressor: &mut Compressor<'_>) -> bool {

@@ -188,6 +188,11 @@ impl<'a> KeyRef<'a> {
         self.entry().record_access(update);
     }
 
+    #[inline]
+    pub(in crate::keyspace) fn is_idle(self) -> bool {
+        self.entry().is_idle()
+    }
+
     /// Calls [`Entry::record_compact_read`] through a shared reference.
     ///
     /// # Safety
