@@ -27,6 +27,8 @@ REFERENCE_INTRODUCTION = (
     "results of the default run.")
 
 LOSSES_MEASURED_BY_HAND = [
+    "An idle node of a cluster of 100 took 0.42% of a CPU, and 0.27% with Valkey. The suite "
+    "below was too noisy to show [this difference](../decisions/worker-costs.md#an-idle-cluster).",
     "Loading an AOF with 16 values of 24 MB took 0.46 s of CPU time and up to 306 MB of memory. "
     "Valkey took 0.31 s and 222 MB.",
     "`COPY` and `DUMP` of a long list served 0.75 times as many requests per CPU second as in "
