@@ -249,7 +249,12 @@ fn write_stream(server: &Server, out: &mut impl Write) -> io::Result<()> {
                 if entry.has_records() != are_stubs {
                     continue;
                 }
-                let usage = Usage::from_access_bits(entry.access(), now_ms, &server.config);
+                let usage = Usage::from_access_bits(
+                    entry.access(),
+                    now_ms,
+                    &server.config,
+                    &server.engine.store.admission,
+                );
                 let reference = entry.to_reference();
                 let written =
                     encoder.entry(&mut bytes, reference.as_ref().unwrap_or(&entry), usage);

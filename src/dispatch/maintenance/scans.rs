@@ -60,6 +60,8 @@ impl Executor {
     pub fn scans_cron(&mut self) {
         let start = self.ticks();
         if self.worker_id == 0 {
+            let is_lfu = self.server.config.maxmemory_policy.get().is_lfu();
+            self.store().admission.tick(self.now_ms, is_lfu);
             self.expire_replica_keys();
             self.demotion_cron();
         }

@@ -257,7 +257,7 @@ impl Executor {
             sampler.census_attempts = sampler.census_attempts.saturating_sub(further);
             (sampler.empty_attempts, result) = (0, Ok(()));
         }
-        self.finish_eviction(sampler.scope, evicted);
+        self.finish_eviction(sampler, evicted);
         result
     }
 
@@ -360,7 +360,7 @@ impl Executor {
         let server = self.server.clone();
         let mut evicted = Evicted::new(&server);
         let result = self.remove_candidate(sampler, candidate, free_sequence, &mut evicted);
-        self.finish_eviction(sampler.scope, evicted);
+        self.finish_eviction(sampler, evicted);
         result
     }
 
@@ -406,12 +406,14 @@ impl Executor {
     }
 
     /// Commits a batch, which releases its latches, and frees its entries.
-    fn finish_eviction(&mut self, scope: EvictionScope, mut evicted: Evicted<'_>) {
+    fn finish_eviction(&mut self, sampler: &Sampler, mut evicted: Evicted<'_>) {
         if evicted.entries.is_empty() {
             return self.release();
         }
         self.commit();
-        let db = if let DbFilter::Only(db) = scope.dbs { Some(db) } else { None };
+        let (store, feedback) = (&self.server.engine.store, &mut self.effects.eviction_feedback);
+        store.admission.learn(feedback, sampler.census.total(), || store.key_count());
+        let db = if let DbFilter::Only(db) = sampler.scope.dbs { Some(db) } else { None };
         self.limit_state(db).record_eviction(self.now_ms);
         self.store().compaction.count_read_growth(evicted.bytes / READ_GROWTH_DIVISOR);
         for (entry, bytes) in evicted.entries.drain(..) {

@@ -242,7 +242,7 @@ impl Executor {
             eligible_bytes: 0,
             demoted_bytes: 0,
             immovable: &mut revolution.immovable,
-            eviction_order: EvictionOrder::new(&server.config, self.now_ms),
+            eviction_order: EvictionOrder::new(&server.engine.store, self.now_ms),
             is_waiting: false,
             has_skipped: false,
         };

@@ -11,7 +11,9 @@ use tsubame_base::sys::temporary::{ThreadRole, role};
 use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_cluster::SlotSet;
 use tsubame_config::Config;
-use tsubame_storage::keyspace::{Block, Entry, EntrySink, Obj, Usage, ValueRef, key_slot};
+use tsubame_storage::keyspace::{
+    Admission, Block, Entry, EntrySink, Obj, Usage, ValueRef, key_slot,
+};
 use tsubame_storage::rdb::{Encoder, Format, PartEncoder, Unsupported};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart};
 
@@ -180,6 +182,7 @@ impl Fragment {
 pub(super) struct Copier {
     pub(super) encoder: Encoder,
     pub(super) config: Arc<Config>,
+    pub(super) admission: Arc<Admission>,
     pub(super) now_ms: u64,
     /// The slots whose keys this primary was deleting at the snapshot point. They are left out,
     /// because the log may end before it has deleted them all.
@@ -200,7 +203,8 @@ impl Copier {
         if block.add_if_stub(entry) {
             return;
         }
-        let usage = Usage::from_access_bits(entry.access(), self.now_ms, &self.config);
+        let usage =
+            Usage::from_access_bits(entry.access(), self.now_ms, &self.config, &self.admission);
         if entry.is_compact() {
             let mut copy = entry.expanded_copy();
             return match long_string(&copy) {

@@ -195,6 +195,7 @@ pub(crate) fn take_with_permit(
     let copier = Copier {
         encoder,
         config,
+        admission: server.engine.store.admission.clone(),
         now_ms: unix_ms(),
         lost_slots: None,
         shared: shared.clone(),

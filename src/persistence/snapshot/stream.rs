@@ -263,7 +263,12 @@ impl SnapshotWriter<'_> {
         self.server.engine.store.load_stubs(&mut block.stubs)?;
         let (now_ms, config) = (unix_ms(), &self.server.config);
         for entry in block.stubs.drain(..) {
-            let usage = Usage::from_access_bits(entry.access(), now_ms, config);
+            let usage = Usage::from_access_bits(
+                entry.access(),
+                now_ms,
+                config,
+                &self.server.engine.store.admission,
+            );
             self.shared.note_value(&self.encoder, entry.value());
             self.shared.note_backlens(self.encoder.entry(&mut block.bytes, &entry, usage)?);
         }

@@ -13,7 +13,7 @@ use tsubame_base::shard::ShardSet;
 use tsubame_config::{Config, EvictionRule, MaxmemoryPolicy};
 use tsubame_types::table::{Pointer, Ref, Table, cursor_for_hash, prefetch_line};
 
-use super::access::AccessClock;
+use super::access::{AccessClock, REUSED};
 use super::capture::Contents;
 use super::counts::find_rank;
 use super::db::{Db, TableId};
@@ -264,18 +264,17 @@ impl EvictionPool {
 }
 
 /// Returns the eviction score of an eligible key. Higher scores are evicted first. A score falls only
-/// if the key is accessed or changed.
+/// if the key is accessed or changed, or if an LFU policy adapts.
 #[inline]
-fn score(policy: MaxmemoryPolicy, access: AccessClock, entry: &Entry) -> u64 {
+fn score(policy: MaxmemoryPolicy, access: AccessClock<'_>, entry: &Entry) -> u64 {
     // An expiry time has 63 bits, so under `volatile-ttl` the keys without one come last.
-    let idleness = || u64::MAX / 2 - access.last_used_s(entry.access());
+    let coldness = || access.coldness(entry.access());
     match policy {
         MaxmemoryPolicy::VolatileTtl => {
-            entry.expires_at_ms().map_or_else(idleness, |at| u64::MAX - at)
+            entry.expires_at_ms().map_or_else(coldness, |at| u64::MAX - at)
         }
-        _ if policy.is_lfu() => u64::from(255 - access.frequency(entry.access()).min(255)),
         _ if policy.is_random() => 0,
-        _ => idleness(),
+        _ => coldness(),
     }
 }
 
@@ -315,12 +314,12 @@ fn sample_unblessed<'t>(
 #[derive(Clone, Copy)]
 pub struct EvictionOrder<'a> {
     config: &'a Config,
-    access: AccessClock,
+    access: AccessClock<'a>,
 }
 
 impl<'a> EvictionOrder<'a> {
-    pub fn new(config: &'a Config, now_ms: u64) -> Self {
-        Self { config, access: AccessClock::new(now_ms, config) }
+    pub fn new(Store { config, admission, .. }: &'a Store, now_ms: u64) -> Self {
+        Self { config, access: AccessClock::new(now_ms, config, admission) }
     }
 
     /// Returns `None` if the key is not eligible.
@@ -449,7 +448,14 @@ impl Keyspace<'_> {
         ks.changed_without_capture(&key, NotifyClass::EVICTED, "evicted", 0);
         self.propagate_deletion(db, &key, self.store.config.lazyfree_lazy_eviction.get());
         self.effects.log.end_transaction();
-        self.shard_mut(self.store.shards.of_slot(slot)).dbs.free_unused();
+        let index = self.store.shards.of_slot(slot);
+        self.shard_mut(index).free_unused();
+        if self.store.config.maxmemory_policy.get().is_lfu() {
+            let (was_reused, keys) =
+                (entry.access() & REUSED != 0, self.store.counts[index].get(false));
+            let feedback = self.shard_mut(index).ghosts.insert((db, hash), was_reused, keys);
+            self.effects.eviction_feedback.add(feedback);
+        }
         Some(entry)
     }
 

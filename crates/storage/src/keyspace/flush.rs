@@ -60,7 +60,7 @@ impl Keyspace<'_> {
                     self.effects.flushed.push(FlushedTables { tables, counts_in_stats: is_async });
                 }
             }
-            self.shard_mut(shard).dbs.free_unused();
+            self.shard_mut(shard).free_unused();
             classes.clone().for_each(|db| self.forget_if_empty(shard, db));
             self.wake_all(shard, |db| range.contains(&db));
         }

@@ -58,7 +58,7 @@ impl Keyspace<'_> {
     }
 
     fn with_usage(&self, mut entry: Entry, usage: Option<Usage>) -> Entry {
-        let bits = usage.and_then(|usage| usage.to_access_bits(self.now_ms, &self.store.config));
+        let bits = usage.and_then(|usage| usage.to_access_bits(self.access_clock()));
         entry.set_access(bits.unwrap_or_else(|| self.access_clock().initial()));
         entry
     }

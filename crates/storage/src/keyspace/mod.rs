@@ -5,6 +5,7 @@
 //! names.
 
 mod access;
+mod admission;
 mod blocked;
 mod capture;
 mod changes;
@@ -53,6 +54,7 @@ mod view;
 mod watch;
 mod write_batch;
 
+pub use admission::{Admission, Feedback};
 pub use blocked::{BlockedKind, Waiter, Waiters};
 pub use cold_expiries::ColdExpiries;
 pub use cold_values::{LoadedValues, Promotion};

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotSink};
 
+use super::admission::Ghosts;
 use super::blocked::Waiters;
 use super::counts::ShardCount;
 use super::databases::{Databases, EmptyDb};
@@ -28,6 +29,7 @@ pub struct ShardData {
     pub waiters: Waiters,
     pub watchers: Watchers,
     pub(super) tracked: TrackingTable,
+    pub(super) ghosts: Ghosts,
     pub(super) expire_cursor: ExpireCursor,
     /// No database below this number has a snapshot in progress.
     snapshot_cursor: u16,
@@ -43,6 +45,7 @@ impl ShardData {
             watchers: Watchers::default(),
             tracked: TrackingTable::default(),
             expire_cursor: ExpireCursor::default(),
+            ghosts: Ghosts::default(),
             snapshot_cursor: 0,
         }
     }
@@ -62,6 +65,14 @@ impl ShardData {
         &self.dbs
     }
 
+    /// Frees what unused databases retain, and the ghosts of a shard without keys.
+    pub(super) fn free_unused(&mut self) {
+        self.dbs.free_unused();
+        if self.db(0).is_empty() && self.dbs.values().all(Db::is_empty) {
+            self.ghosts = Ghosts::default();
+        }
+    }
+
     /// Returns a staging database, creating it if necessary.
     pub fn staged_db_mut(&mut self, index: u16) -> &mut Db {
         self.staged.get_or_insert_with(|| Box::new(self.dbs.new_staging())).get_mut(index)
@@ -74,7 +85,7 @@ impl ShardData {
 
     /// Replaces the live databases with the staging databases. Returns the old ones.
     pub(super) fn swap_in_staged(&mut self) -> Databases {
-        self.expire_cursor = ExpireCursor::default();
+        (self.expire_cursor, self.ghosts) = Default::default();
         let mut other = self.take_staged();
         self.dbs.swap_all(&mut other);
         other

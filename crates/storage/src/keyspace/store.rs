@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
 use parking_lot::Mutex;
 use tsubame_base::shard::{AtomicSlotSet, KeyspaceAccess, LockTable, Shards, shard_count};
+use tsubame_base::sys::unix_ms;
 use tsubame_config::Config;
 
+use super::admission::Admission;
 use super::compact::Compaction;
 use super::counts::ShardCount;
 use super::databases::EmptyDb;
@@ -55,6 +57,8 @@ pub struct Store {
     pub replica_keys: ReplicaKeys,
     pub tracking: TrackingState,
     pub compaction: Compaction,
+    /// A scratch store shares it.
+    pub admission: Arc<Admission>,
     /// Changes only under the global barrier.
     has_search_indexes: AtomicBool,
     pub document_readers: DocumentReaders,
@@ -114,6 +118,7 @@ impl Store {
         Self {
             shards,
             compaction,
+            admission: Arc::new(Admission::new(unix_ms())),
             config,
             databases,
             selected,
@@ -141,6 +146,7 @@ impl Store {
     pub fn new_scratch(&self) -> Self {
         let mut scratch = Self::build(self.config.clone(), (1, 1), false, false);
         (scratch.databases, scratch.outboxes) = (self.databases, self.outboxes.clone());
+        scratch.admission = self.admission.clone();
         // Record changes through the client tracking hook, so that the normal write path needs no
         // additional check.
         scratch.changed_keys = Some(Mutex::default());

@@ -10,7 +10,8 @@ use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{CapacityCheck, unix_us};
 use tsubame_types::table::{Ref, RefMut};
 
-use super::access::{AccessClock, BLESSED};
+use super::access::{AccessClock, BLESSED, REUSED};
+use super::admission::Feedback;
 use super::capture::Contents;
 use super::cold_values::LoadedValues;
 use super::db::Db;
@@ -74,6 +75,8 @@ pub struct Effects {
     pub expansions: Expansions,
     /// A sweep will soon try each new value, so those that look random are rejected at once.
     pub tests_new_strings: bool,
+    /// What evictions have yet to report to [`Store::admission`].
+    pub eviction_feedback: Feedback,
     pub documents: ChangedDocuments,
     pub(super) measured_writes: Vec<MeasuredWrite>,
     pub(super) indexed_writes: Vec<IndexedWrite>,
@@ -105,6 +108,7 @@ impl Effects {
     pub fn check_capacity(&mut self, check: &mut CapacityCheck) {
         let Self {
             needs_acks: _,
+            eviction_feedback: _,
             tests_new_strings: _,
             ready,
             events,
@@ -455,6 +459,7 @@ impl<'a> Keyspace<'a> {
         let found = self.find_live(key, true).map(|found| unsafe { found.extend_lifetime() });
         let Some(found) = found else {
             stats.keyspace_misses.add(1);
+            self.record_missing_key(key);
             // An offloaded command has already looked up its keys for the cost estimate.
             if notify && !self.store.is_scratch() {
                 self.notify(NotifyClass::KEY_MISS, "keymiss", key);
@@ -576,7 +581,7 @@ impl<'a> Keyspace<'a> {
     #[inline]
     fn write_with<T: Typed>(
         &mut self,
-        access: AccessClock,
+        access: AccessClock<'_>,
         key: &Key<'_>,
     ) -> Result<Option<&mut T>, WrongType> {
         self.start_write::<T>(key);
@@ -621,7 +626,7 @@ impl<'a> Keyspace<'a> {
     #[inline]
     fn write_or_create_with<T: Typed + Default>(
         &mut self,
-        access: AccessClock,
+        access: AccessClock<'_>,
         key: &Key<'_>,
     ) -> Result<&mut T, WrongType> {
         self.start_write::<T>(key);
@@ -650,7 +655,8 @@ impl<'a> Keyspace<'a> {
 
     /// Inserts an entry whose key must not exist.
     pub fn insert_entry(&mut self, key: &Key<'_>, mut entry: Entry) {
-        entry.set_clock(self.access_clock().initial());
+        let reused = if self.record_missing_key(key) { REUSED } else { 0 };
+        entry.set_clock(self.access_clock().initial() | reused);
         if !self.store.is_tiered() {
             // The urgent sweep spares a new key only if it has been accessed again.
             entry.mark_idle();
@@ -669,12 +675,20 @@ impl<'a> Keyspace<'a> {
         self.notify(NotifyClass::NEW, "new", key);
     }
 
+    /// Records a request for a missing key. Returns `true` if an LFU policy has evicted it recently.
+    #[inline]
+    fn record_missing_key(&mut self, key: &Key<'_>) -> bool {
+        let id = (self.db, key.hash);
+        self.store.config.maxmemory_policy.get().is_lfu()
+            && self.shard_for_key_mut(key).ghosts.record_request(id)
+    }
+
     /// Sets the idle time or frequency of an existing key, if `maxmemory-policy` tracks that
     /// metric.
     pub fn set_usage(&mut self, key: &Key<'_>, usage: Usage) {
         debug_assert!(usage != Usage::Blessed, "the key counts would miss the flag");
         let db = self.db;
-        if let Some(access) = usage.to_access_bits(self.now_ms, &self.store.config)
+        if let Some(access) = usage.to_access_bits(self.access_clock())
             && let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key)
         {
             entry.set_clock(access);
@@ -793,8 +807,9 @@ impl<'a> Keyspace<'a> {
     }
 
     #[inline]
-    pub(super) fn access_clock(&self) -> AccessClock {
-        AccessClock::new(self.now_ms, &self.store.config).with_no_touch(self.no_touch)
+    pub(super) fn access_clock(&self) -> AccessClock<'a> {
+        AccessClock::new(self.now_ms, &self.store.config, &self.store.admission)
+            .with_no_touch(self.no_touch)
     }
 
     /// Decodes the idle time in seconds, for `OBJECT IDLETIME`.
@@ -809,6 +824,6 @@ impl<'a> Keyspace<'a> {
 }
 
 #[inline]
-fn touch(access: AccessClock, entry: &mut Entry) {
+fn touch(access: AccessClock<'_>, entry: &mut Entry) {
     entry.record_access(|bits| access.after_access(bits));
 }

@@ -144,7 +144,7 @@ impl Keyspace<'_> {
 struct Visitor<'a, 'c> {
     store: &'a Store,
     sweep: Sweep,
-    clock: AccessClock,
+    clock: AccessClock<'a>,
     now_ms: u64,
     locked: &'a LockedKeys,
     compressor: &'a mut Compressor<'c>,
