@@ -41,7 +41,8 @@ def main() -> int:
     for number in signal.SIGTERM, signal.SIGHUP:
         signal.signal(number, lambda *_: sys.exit(1))
     # A part of the default run must not replace the published one.
-    is_trial = options.size != "full" or (options.plan and (options.only or options.no_peers))
+    is_trial = (options.size != "full" or options.trace
+                or (options.plan and (options.only or options.no_peers)))
     output = options.output or (tools.TARGET / "bench" if is_trial else ROOT)
     default, reference = report.read(output)
     results = default if options.plan else reference
@@ -83,6 +84,9 @@ def parse_options() -> argparse.Namespace:
         help="use shorter measurements and less data; writes to target/bench")
     add("--smoke", dest="size", action="store_const", const="smoke",
         help="only check that the suites run; writes to target/bench")
+    add("--trace", type=path, action="append", default=[], metavar="FILE",
+        help="replay this trace in the suite `misses`: a line `KEY [SIZE]` for each lookup, as text "
+             "or .xz; writes to target/bench")
     add("--report", action="store_true", help="only generate the documents from the JSON files")
     add("--output", type=path, metavar="DIR", help="write README.md and docs/ in this directory")
     add("--server", type=path, metavar="PATH", help="Tsubame binary (default: a release build)")
@@ -93,6 +97,8 @@ def parse_options() -> argparse.Namespace:
     options = parser.parse_args()
     if unknown := [name for name in options.suites if name not in SUITES]:
         parser.error(f"no such suite: {', '.join(unknown)}")
+    if options.trace and "misses" not in options.suites:
+        parser.error("--trace needs the suite `misses`")
     if options.rounds is not None and options.rounds < 1:
         parser.error("--rounds must be at least 1")
     if options.minutes is not None and options.minutes <= 0:
@@ -119,7 +125,7 @@ def start_session(options: argparse.Namespace, results: Results) -> Session:
         print(f"warning: other programs are using {busy:.1f} CPUs", file=sys.stderr)
     session = Session(tsubame, peers, tools.find_redis_benchmark(found["Redis"]),
                       options.tsubame_bench, size, options.rounds or size.rounds, options.only,
-                      results, options.no_peers, options.plan)
+                      results, options.no_peers, options.plan, options.trace)
     details = {
         "Servers": ", ".join(tools.version_of(product.program) for product in session.products),
         "Tsubame build": ("given with --server" if options.server else "release profile")

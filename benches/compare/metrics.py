@@ -31,6 +31,7 @@ METRICS = {
     "p999_ms": Metric("p99.9 latency", "ms"),
     "send_delay_ms": Metric("p99 delay of the load generator", "ms", is_compared=False),
     "hit_percent": Metric("Hit ratio", "%", higher_is_better=True),
+    "miss_percent": Metric("Miss ratio", "%"),
     "recall_percent": Metric("Recall of the 10 nearest", "%", higher_is_better=True),
     "item_bytes": Metric("Memory per item", "bytes"),
     "resident_mb": Metric("Resident memory", "MB"),

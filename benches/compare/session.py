@@ -57,6 +57,8 @@ class Session:
     no_peers: bool
     # If this is set, only these cells of each suite are measured. They share the run's time.
     plan: dict[str, list[str]] | None = None
+    # These replace the generated workloads of the suite `misses`.
+    traces: list[Path] = field(default_factory=list)
     suite: str = ""
     is_sweep: bool = False
     # The suite and name of each planned cell that has not been started.

@@ -12,7 +12,7 @@ mod write_only;
 
 pub use pressure::{MemoryPressure, pressure};
 pub use tier::{TierUsage, demotion_limit_bytes, demotion_target_bytes, memory_budget};
-pub use write_only::{CacheCounts, WriteOnlyDetector, unread_bytes};
+pub use write_only::{CacheCounts, WriteOnlyDetector, write_only_allowance};
 
 /// The *slack* is 1/N of a limit. Hot values are compacted within that distance of the limit, and
 /// writes may get that far ahead of an unfinished step.
@@ -62,12 +62,14 @@ pub struct Usage {
     pub used: u64,
     /// An upper bound for the size of the values that compaction has not tried.
     pub pending: u64,
+    /// The part of `pending` that commands have recently decompressed.
+    pub decompressed: u64,
     /// Compression would first add a dictionary to `used`.
     pub needs_dictionary: bool,
     /// A key has been evicted within [`OVERFLOW_MS`].
     pub is_overflowing: bool,
-    /// The bytes that may stay pending because they will be evicted unread. See [`unread_bytes`].
-    pub unread: u64,
+    /// The bytes that may stay pending because they will be evicted unread. See [`write_only_allowance`].
+    pub write_only_allowance: u64,
     /// The last search for expired keys and acknowledged feed entries is not recent.
     pub may_have_garbage: bool,
     /// The streams of change feeds may be in this memory.
@@ -131,7 +133,9 @@ pub fn next_step(limit: Limit, usage: &Usage, progress: &Progress) -> Option<Ste
         }
     }
     if usage.used <= high_water(limit.soft) {
-        let has_debt = is_open(Step::CompactIdle) && debt(limit, usage) > 0;
+        // Making room for decompressed values would only compress those that are used next.
+        let excused = (1 + PENDING_PER_FREE_BYTE) * usage.decompressed;
+        let has_debt = is_open(Step::CompactIdle) && debt(limit, usage) > excused;
         return has_debt.then_some(Step::CompactIdle);
     }
     next_step_when_full(limit, usage, progress)
@@ -173,9 +177,15 @@ pub fn shortage(limit: Limit, usage: &Usage) -> u64 {
     usage.used.saturating_sub(high_water(limit.hard.unwrap_or(u64::MAX)))
 }
 
-/// Returns how much an eviction should release.
-pub fn overshoot(limit: Limit, usage: &Usage) -> u64 {
-    excess(limit, usage, !usage.is_overflowing)
+/// Returns how much an eviction should release. A cache that overflows also makes room for its next
+/// writes, so that it evicts in batches.
+pub fn eviction_bytes(limit: Limit, usage: &Usage) -> u64 {
+    let ahead = if usage.is_overflowing && usage.tier.is_none() {
+        slack(limit.soft) / RESERVE_DIVISOR
+    } else {
+        0
+    };
+    excess(limit, usage, !usage.is_overflowing).max(ahead)
 }
 
 /// Returns `true` if a limit cannot be met by compaction, and may evict nothing.
@@ -211,7 +221,11 @@ fn high_water(limit: u64) -> u64 {
 /// Returns the pending bytes beyond those that may remain at the limit.
 #[inline]
 fn compactable(limit: u64, usage: &Usage, is_strict: bool) -> u64 {
-    let allowed = if is_strict { slack(limit) } else { usage.unread.max(limit / RESERVE_DIVISOR) };
+    let allowed = if is_strict {
+        slack(limit)
+    } else {
+        usage.write_only_allowance.max(limit / RESERVE_DIVISOR)
+    };
     let min = if usage.needs_dictionary { FIRST_DICTIONARY_BYTES_MIN } else { PENDING_BYTES_MIN };
     usage.pending.saturating_sub(allowed.max(min))
 }

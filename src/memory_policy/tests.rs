@@ -145,6 +145,19 @@ proptest! {
         prop_assert_eq!(model.hot, hot);
     }
 
+    /// The values that are used next would be compressed for those that have just been used.
+    #[test]
+    fn decompression_below_the_limit_starts_no_compaction(
+        used in 0..MAX, pending in 0..MAX, bytes in 0..MAX / 4, limit in limit(),
+    ) {
+        let step = |bytes| {
+            let (used, pending) = (used + bytes, pending.min(used) + bytes);
+            let usage = Usage { used, pending, decompressed: bytes, ..Usage::default() };
+            next_step(limit, &usage, &Progress::default())
+        };
+        prop_assert!(step(0).is_some() || step(bytes) != Some(Step::CompactIdle));
+    }
+
     #[test]
     fn soft_limit_loses_and_refuses_nothing(mut model in model()) {
         prop_assert_eq!(model.settle(Limit::soft(MAX)), MemoryPressure::None);

@@ -2,17 +2,21 @@
 
 use super::{RESERVE_DIVISOR, slack};
 
-/// Compression is useless below one cold lookup for this many evictions. The conclusion is
-/// checked again when the keys have been replaced this many times.
+/// Compression is useless below one cold lookup for this many evictions.
 const EVICTIONS_PER_LOOKUP: u64 = 64;
+
+/// The conclusion is checked again when the keys have been replaced this many times.
+const TURNOVERS_MAX: u64 = 64;
 
 /// A round needs 1/N of the keys to be evicted, and a minimum.
 const ROUND_DIVISOR: u64 = 4;
 const ROUND_EVICTIONS_MIN: u64 = 1024;
 
-/// The allowance rises by the slack of the limit, and by at least this much. It starts at as many
-/// steps as the reserve has.
+/// The allowance rises by the slack of the limit, and by at least this much.
 const STEP_BYTES_MIN: u64 = 1 << 20;
+
+/// It pauses at this many steps of fragmentation. By default, defragmentation starts at about three.
+const FRAGMENTED_STEPS_MAX: u64 = 5;
 
 /// The totals of a server. A reset of the statistics can lower them.
 #[derive(Debug, Clone, Copy, Default)]
@@ -39,7 +43,7 @@ impl WriteOnlyDetector {
         let goal = (keys.unwrap_or(0) / ROUND_DIVISOR).max(ROUND_EVICTIONS_MIN);
         // Writes alone may have moved to a set of keys that would fit if it were compact.
         let is_outdated = self.since.zip(keys).is_some_and(|(since, keys)| {
-            counts.evicted_keys.wrapping_sub(since) / EVICTIONS_PER_LOOKUP > keys
+            counts.evicted_keys.wrapping_sub(since) / TURNOVERS_MAX > keys
         });
         if keys.is_none() || is_outdated || lookups >= goal.max(evictions) / EVICTIONS_PER_LOOKUP {
             (self.round_start, self.since) = (counts, None);
@@ -51,16 +55,23 @@ impl WriteOnlyDetector {
     }
 }
 
-/// Returns the next [`Usage::unread`](super::Usage::unread) of a write-only cache, once per cron tick.
+/// Returns the next [`Usage::write_only_allowance`](super::Usage::write_only_allowance) of a write-only cache, once per cron tick.
 ///
 /// Compressed values leave sparse slabs behind that uncompressed ones cannot use. The allowance
 /// therefore rises in steps, and only while defragmentation keeps up. `active` returns the bytes in
 /// the allocator's active pages.
-pub fn unread_bytes(limit: u64, old: u64, pending: u64, active: impl FnOnce() -> u64) -> u64 {
+pub fn write_only_allowance(
+    limit: u64,
+    old: u64,
+    pending: u64,
+    active: impl FnOnce() -> u64,
+) -> u64 {
     let step = slack(limit).max(STEP_BYTES_MIN);
-    // By default, defragmentation starts at a little over three steps.
-    if pending + step / 2 > old && active() <= limit + 5 * step {
-        (pending + step).max(RESERVE_DIVISOR * step)
+    if limit <= RESERVE_DIVISOR * step {
+        // So small a cache can replace all its keys within a tick.
+        limit
+    } else if pending + step / 2 > old && active() <= limit + FRAGMENTED_STEPS_MAX * step {
+        pending + step
     } else {
         old
     }
@@ -85,10 +96,10 @@ mod tests {
     #[test]
     fn allowance_follows_the_pending_bytes_unless_the_heap_is_fragmented() {
         let next = |old: u64, pending: u64, active: u64| {
-            unread_bytes(640 << 20, old << 20, pending << 20, || active << 20) >> 20
+            write_only_allowance(640 << 20, old << 20, pending << 20, || active << 20) >> 20
         };
         assert_eq!([next(0, 80, 650), next(90, 90, 700), next(90, 90, 660)], [90, 90, 100]);
-        assert_eq!(unread_bytes(640 << 20, 600 << 20, 0, || unreachable!()), 600 << 20);
+        assert_eq!(write_only_allowance(640 << 20, 600 << 20, 0, || unreachable!()), 600 << 20);
     }
 
     #[test]

@@ -18,6 +18,8 @@ use crate::memory_policy::memory_budget;
 
 /// A pass is ineffective if it moves less than one in this many of the allocations it examines.
 const EFFECTIVE_DIVISOR: u64 = 100;
+/// Beyond the memory limit, a few large allocations among many small ones are worth a pass too.
+const URGENT_EFFECTIVE_DIVISOR: u64 = 1000;
 /// After an ineffective pass, the next one waits for this multiple of its CPU time.
 const BACKOFF_FACTOR: u64 = 100;
 const BACKOFF_MS_MIN: u64 = 10_000;
@@ -25,7 +27,7 @@ const BACKOFF_MS_MIN: u64 = 10_000;
 const TRIM_DIVISOR: u64 = 8;
 /// Near `maxmemory`, dirty pages are purged if they exceed one part in this many of the limit.
 const DIRTY_DIVISOR: u64 = 64;
-const DIRTY_BYTES_MIN: u64 = 2 << 20;
+const DIRTY_BYTES_MIN: u64 = 1 << 20;
 
 /// The state of active defragmentation.
 #[derive(Debug, Default)]
@@ -175,8 +177,7 @@ impl Controller {
         let max = config.active_defrag_cycle_max.get();
         // A container that is sized for the limit has little room beyond it.
         let limit = server.engine.store.compaction.memory_limit();
-        let is_urgent = is_forced
-            || limit > 0 && allocator::arena_pages().map(|[active, _]| active).sum::<u64>() > limit;
+        let is_urgent = is_forced || limit > 0 && allocator::active_bytes() > limit;
         let effort = |it: Fragmentation| if is_urgent { max } else { it.cpu_percent(config) };
         // A part is locked while its worker runs a slice.
         let is_complete = |part: &Arc<Mutex<WorkerPass>>| {
@@ -188,7 +189,7 @@ impl Controller {
         }
         let was_running = !self.pass.is_empty();
         if was_running {
-            self.end_pass();
+            self.end_pass(if is_urgent { URGENT_EFFECTIVE_DIVISOR } else { EFFECTIVE_DIVISOR });
         }
         let fragmentation = Fragmentation::read();
         self.backoff.take_if(|(until_ms, bytes)| {
@@ -256,7 +257,8 @@ impl Controller {
         if active + dirty > maxmemory / 8 * 7
             && dirty > DIRTY_BYTES_MIN.max(maxmemory / DIRTY_DIVISOR)
         {
-            self.start_purge(|| ());
+            // A server that fills up at once has not released the code of its startup yet.
+            self.start_purge(if self.purge.is_none() { os::release_code_pages } else { || () });
         }
     }
 
@@ -284,7 +286,7 @@ impl Controller {
         self.pass = (0..workers).map(part).collect();
     }
 
-    fn end_pass(&mut self) {
+    fn end_pass(&mut self, effective_divisor: u64) {
         allocator::refresh();
         let (mut hits, mut misses, mut used_us) = (0, 0, 0);
         for part in std::mem::take(&mut self.pass) {
@@ -292,7 +294,7 @@ impl Controller {
             (hits, misses, used_us) =
                 (hits + part.hits, misses + part.misses, used_us + part.used_us);
         }
-        self.backoff = (hits * EFFECTIVE_DIVISOR <= hits + misses).then(|| {
+        self.backoff = (hits * effective_divisor <= hits + misses).then(|| {
             let wait_ms = BACKOFF_MS_MIN.max(used_us * BACKOFF_FACTOR / 1000);
             let bytes = Fragmentation::read().bytes;
             (monotonic_ms() + wait_ms, bytes + bytes / 4)

@@ -20,8 +20,8 @@ pub const CHECKED_VALUE_BYTES_MIN: usize = 64 << 10;
 pub struct LimitState {
     /// The Unix time of the last eviction, within a second.
     evicted_at_ms: AtomicU64,
-    /// See [`Usage::unread`](crate::memory_policy::Usage::unread). Only worker 0 writes it.
-    unread_bytes: AtomicU64,
+    /// See [`Usage::write_only_allowance`](crate::memory_policy::Usage::write_only_allowance). Only worker 0 writes it.
+    write_only_allowance: AtomicU64,
     /// The limit for which there is a backlog, or 0, and the lowest value of that backlog.
     backlog_limit: AtomicU64,
     lowest_backlog: AtomicU64,
@@ -34,13 +34,13 @@ impl LimitState {
     }
 
     #[inline]
-    pub fn unread_bytes(&self) -> u64 {
-        self.unread_bytes.load(Relaxed)
+    pub fn write_only_allowance(&self) -> u64 {
+        self.write_only_allowance.load(Relaxed)
     }
 
-    pub fn set_unread_bytes(&self, bytes: u64) {
-        if bytes != self.unread_bytes() {
-            self.unread_bytes.store(bytes, Relaxed);
+    pub fn set_write_only_allowance(&self, bytes: u64) {
+        if bytes != self.write_only_allowance() {
+            self.write_only_allowance.store(bytes, Relaxed);
         }
     }
 
@@ -48,7 +48,7 @@ impl LimitState {
     #[cold]
     pub fn end_overflow(&self) {
         self.evicted_at_ms.store(0, Relaxed);
-        self.set_unread_bytes(0);
+        self.set_write_only_allowance(0);
     }
 
     pub fn record_eviction(&self, now_ms: u64) {

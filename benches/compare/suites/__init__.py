@@ -1,8 +1,8 @@
 """The suites, in the order of the report."""
 
 from . import (breadth, bullmq, cache, closed_loop, cluster, feed, importing, json, large_cluster,
-               latency, memory, operations, probabilistic, search, search_shapes, sentinel, strong,
-               tiered, time_series, vector_set)
+               latency, memory, misses, operations, probabilistic, search, search_shapes, sentinel,
+               strong, tiered, time_series, vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -12,6 +12,7 @@ SUITES = {
     "io-threads": closed_loop.IO_THREADS,
     "latency": latency.SUITE,
     "cache": cache.SUITE,
+    "misses": misses.SUITE,
     "bullmq": bullmq.SUITE,
     "operations": operations.SUITE,
     "cluster": cluster.SUITE,

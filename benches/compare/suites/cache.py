@@ -65,13 +65,16 @@ def run_cache_aside(session: Session, cell=CACHE_ASIDE, values=(VALUE,),
         ranks = random.Random(seed).choices(keys, cum_weights=weights, k=session.count(lookups))
         return [key_name(rank) for rank in ranks]
 
+    def value_of(key: bytes) -> bytes:
+        return values[crc32(key) % len(values)]
+
     # Every server gets the same traces in the same order.
     warmup = trace(0, warmup_lookups)
     seeds = {product.name: count(1) for product in session.products}
 
     def measure(server: Server) -> dict[str, float]:
         lookups, before = trace(next(seeds[server.name]), LOOKUPS), server.cpu_seconds()
-        misses = replay(server.connection, lookups, values)
+        misses = replay(server.connection, lookups, value_of)
         return {"cpu_us": (server.cpu_seconds() - before) / len(lookups) * 1e6,
                 "hit_percent": 100 * (1 - misses / len(lookups)),
                 "resident_mb": server.resident_bytes() / 1e6}
@@ -79,18 +82,19 @@ def run_cache_aside(session: Session, cell=CACHE_ASIDE, values=(VALUE,),
     options = ("--maxmemory", f"{MAXMEMORY_MIB}mb", "--maxmemory-policy", "allkeys-lfu")
     with running([product.with_options(*options) for product in session.products]) as servers:
         for server in servers:
-            replay(server.connection, warmup, values)
+            replay(server.connection, warmup, value_of)
         session.alternate(cell, servers, measure)
 
 
-def replay(connection: resp.Connection, lookups: list[bytes], values) -> int:
+def replay(connection: resp.Connection, lookups: list[bytes], value_of) -> int:
     """Reads each key and writes it after a miss. Returns the number of misses."""
     misses = 0
     for start in range(0, len(lookups), DEPTH):
         keys = lookups[start:start + DEPTH]
         connection.send(b"".join([resp.encode((b"GET", key)) for key in keys]))
-        missing = [key for key in keys if connection.read() is None]
-        writes = ((b"SET", key, values[crc32(key) % len(values)]) for key in missing)
+        # An application loads a key once, even if a pipeline has missed it twice.
+        missing = dict.fromkeys(key for key in keys if connection.read() is None)
+        writes = ((b"SET", key, value_of(key)) for key in missing)
         resp.load([connection], map(resp.encode, writes))
         misses += len(missing)
     return misses

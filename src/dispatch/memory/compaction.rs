@@ -15,7 +15,7 @@ use crate::dispatch::executor::Executor;
 use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
 use crate::dispatch::ticks_per_second;
 use crate::memory_policy::{
-    CacheCounts, Relief, Shortfall, WriteOnlyDetector, unread_bytes, usable_bytes,
+    CacheCounts, Relief, Shortfall, WriteOnlyDetector, usable_bytes, write_only_allowance,
 };
 use crate::server::RejectReason;
 use crate::server::command::Stop;
@@ -173,14 +173,14 @@ impl Executor {
         let server = self.server.clone();
         let compaction = &server.engine.store.compaction;
         if self.worker_id == 0 {
-            compaction.dictionaries.tick(compaction.is_forced);
+            compaction.tick(ticks_per_second(&server.config));
             let limit = compaction.memory_limit();
             if limit == 0 || server.memory_above(usable_bytes(limit)) == 0 {
                 compaction.count_read_growth(u64::MAX);
             }
             self.detect_write_only_cache();
         }
-        if server.memory.limit_state.unread_bytes() > 0 {
+        if server.memory.limit_state.write_only_allowance() > 0 {
             return 0;
         }
         let state = &mut self.cron.sweep;
@@ -229,11 +229,11 @@ impl Executor {
             self.cron.sweep.write_only.update(counts, is_cache.then(|| store.key_count()));
         let active = || {
             allocator::refresh();
-            allocator::arena_pages().map(|[active, _]| active).sum()
+            allocator::active_bytes()
         };
-        let (old, pending) = (state.unread_bytes(), store.compaction.pending_bytes());
-        state.set_unread_bytes(match is_write_only {
-            true => unread_bytes(max, old, pending, active),
+        let (old, pending) = (state.write_only_allowance(), store.compaction.pending_bytes());
+        state.set_write_only_allowance(match is_write_only {
+            true => write_only_allowance(max, old, pending, active),
             false => 0,
         });
     }

@@ -12,9 +12,11 @@ use crate::memory_policy::{
 use crate::server::{LimitState, Server};
 
 /// A loss requires that the memory accounting was corrected within this time, because an untracked
-/// thread may have freed memory since. A correction takes 60 µs, so an overflowing cache allows a
-/// hundred times as long. An error then only makes it a little smaller.
+/// thread may have freed memory since.
 pub(in crate::dispatch) const CORRECTION_AGE_MS: u64 = 10;
+
+/// A correction takes 60 µs, and an error only makes a cache that overflows a little smaller.
+const OVERFLOW_CORRECTION_AGE_MS: u64 = 1000;
 
 /// A cycle repeats the correction this often while other threads keep freeing buffers.
 const CORRECTIONS_MAX: usize = 8;
@@ -92,7 +94,11 @@ impl Executor {
         // For each step, the tick of its first run and the number of runs.
         let mut runs = [(0, 0); Step::Refuse as usize + 1];
         while let Some(step) = policy::next_step(limit, &cycle.usage, &progress) {
-            let age_ms = CORRECTION_AGE_MS * if cycle.usage.is_overflowing { 100 } else { 1 };
+            let age_ms = if cycle.usage.is_overflowing {
+                OVERFLOW_CORRECTION_AGE_MS
+            } else {
+                CORRECTION_AGE_MS
+            };
             let needs_correction = step.is_lossy() && db.is_none() && corrections < CORRECTIONS_MAX;
             if needs_correction && accounting.correct_if_older(age_ms) {
                 corrections += 1;
@@ -190,9 +196,10 @@ impl Executor {
         Usage {
             used,
             pending: pending_before.max(pending()),
+            decompressed: store.compaction.decompressed_bytes(),
             needs_dictionary: db.is_none() && store.compaction.dictionaries.generation() == 0,
             is_overflowing: self.limit_state(db).is_overflowing(self.now_ms),
-            unread: self.limit_state(db).unread_bytes(),
+            write_only_allowance: self.limit_state(db).write_only_allowance(),
             may_have_garbage: self.cron.garbage.is_due(self.now_ms),
             has_feeds: tier.is_none() && server.config.change_feed.is_set(),
             has_quotas: db.is_none() && server.config.database_limits.has_quotas(),

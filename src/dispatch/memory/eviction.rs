@@ -19,7 +19,7 @@ use super::cycle::Cycle;
 use super::server::UNCHECKED_BYTES;
 use crate::dispatch::BackgroundWriter;
 use crate::dispatch::executor::Executor;
-use crate::memory_policy::{Relief, Shortfall, overshoot};
+use crate::memory_policy::{Relief, Shortfall, eviction_bytes};
 use crate::server::Server;
 
 /// Number of consecutive attempts without an evictable key after which eviction counts as blocked.
@@ -147,7 +147,7 @@ impl Executor {
             return Err(Shortfall::Exhausted);
         }
         // Other workers may be evicting for the same bytes.
-        let bytes = overshoot(cycle.limit, &cycle.usage).min(UNCHECKED_BYTES);
+        let bytes = eviction_bytes(cycle.limit, &cycle.usage).min(UNCHECKED_BYTES);
         let sampler = self.take_sampler(cycle, scope);
         sampler.needs_records = false;
         self.refresh_census(sampler)?;
@@ -319,14 +319,20 @@ impl Executor {
         Ok(())
     }
 
-    /// Samples `count` keys and offers them to the eviction pool.
+    /// Samples `count` keys and offers them to the eviction pool. Keeps their latches unless it fails.
     fn sample_keys(&mut self, sampler: &mut Sampler, mut count: usize) -> Relief {
         let (scope, per_shard) = (sampler.scope, sampler.run_len());
         let mut shards = SmallVec::<[(usize, usize); BATCH_SHARDS]>::new();
+        // The cache misses for these shards overlap.
+        let mut drawn = SmallVec::<[usize; BATCH_SHARDS]>::new();
+        drawn.resize_with(count.div_ceil(per_shard), || {
+            sampler.census.sample_shard(&mut sampler.rng)
+        });
+        drawn.iter().for_each(|shard| self.store().prefetch_shard(*shard));
         while count > 0 {
             let retry_shard = sampler.retry_shard.take();
-            let shard =
-                retry_shard.unwrap_or_else(|| sampler.census.sample_shard(&mut sampler.rng));
+            let shard = retry_shard.or_else(|| drawn.pop());
+            let shard = shard.unwrap_or_else(|| sampler.census.sample_shard(&mut sampler.rng));
             if self.server.engine.store.shards.spin_lock(&mut self.held, shard) {
                 shards.push((shard, count.min(per_shard)));
                 count = count.saturating_sub(per_shard);
@@ -346,7 +352,6 @@ impl Executor {
         ) {
             sampler.census_attempts = 0;
         }
-        self.release();
         Ok(())
     }
 

@@ -21,6 +21,9 @@ use crate::server::command::{Command, Flags, Run, Stop, WaitReason};
 /// much between two checks of one round.
 pub(super) const UNCHECKED_BYTES: u64 = 16 << 10;
 
+/// Limits the time for which commands compress new strings between two checks.
+const COMPRESSION_BUDGET_BYTES: usize = 64 << 10;
+
 /// A worker's view of the memory limit.
 #[derive(Debug, Default)]
 pub struct EvictionState {
@@ -77,7 +80,7 @@ impl Executor {
         match self.server.config.maxmemory.get() {
             0 => {
                 self.eviction.reset();
-                self.effects.tests_new_strings = false;
+                self.effects.compression_budget = None;
                 self.effects.cold_values.promotion = Promotion::Always;
                 self.server.memory.over_limit_timer.update(false, self.now_ms);
                 if let Some(limit) = self.soft_limit(self.store().compaction.memory_limit()) {
@@ -187,6 +190,7 @@ impl Executor {
             self.enforce_for_server(Limit::soft(max));
         } else {
             self.eviction.reset();
+            self.effects.compression_budget = None;
         }
         if was_refusing && self.server.memory_above(max) > 0 {
             self.eviction.pressure = MemoryPressure::OutOfMemory;
@@ -201,20 +205,21 @@ impl Executor {
         self.publish_memory();
         let lock_request = self.eviction.lock_request.take();
         let (pressure, usage) = self.enforce(None, limit);
-        if usage.unread > 0 && usage.used < usable_bytes(limit.soft) {
+        if usage.write_only_allowance > 0 && usage.used < usable_bytes(limit.soft) {
             // Keys have been deleted, or the limit was raised. New data may fit if it is compact.
             self.limit_state(None).end_overflow();
         }
-        self.effects.tests_new_strings =
-            usage.is_overflowing && usage.unread == 0 && usage.tier.is_none();
+        let budget =
+            if usage.pending < usage.write_only_allowance { 0 } else { COMPRESSION_BUDGET_BYTES };
+        self.effects.compression_budget =
+            (usage.is_overflowing && usage.tier.is_none()).then_some(budget);
         let (server, state) = (&self.server, &mut self.eviction);
         (state.pressure, state.checked_ms) = (pressure, self.now_ms);
         let max = limit.hard.or(usage.tier.map(|_| limit.soft)).unwrap_or(u64::MAX);
-        let is_far = usage.used + UNCHECKED_BYTES * server.worker_count() as u64 <= max;
-        state.checked_balance =
-            (pressure == MemoryPressure::None && usage.tier.is_none()).then(|| {
-                temporary::counted_balance() + if is_far { UNCHECKED_BYTES as i64 } else { 0 }
-            });
+        let room =
+            UNCHECKED_BYTES.min(max.saturating_sub(usage.used) / server.worker_count() as u64);
+        state.checked_balance = (pressure == MemoryPressure::None && usage.tier.is_none())
+            .then(|| temporary::counted_balance() + room as i64);
         let lock_table = &server.engine.store.lock_table;
         if pressure.is_blocked()
             && state.has_parked_clients

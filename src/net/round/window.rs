@@ -56,7 +56,7 @@ impl Round {
         if executor.server.config.database_limits.is_set() {
             max = self.limit_window(executor, conns, first, max);
         }
-        let Executor { server, held, stats, .. } = executor;
+        let Executor { server, held, stats, effects, .. } = executor;
         for &request in self.requests[first..].iter().take(max) {
             let pipeline = &self.pipelines[request.pipeline as usize];
             let client = &conns[pipeline.token].client;
@@ -123,10 +123,16 @@ impl Round {
             executor.release();
         } else if !is_single_worker {
             // Another CPU may have used the next latches last. They arrive while this window runs.
-            let shards = &server.engine.store.shards;
+            // Evictions also displace the rest of a shard.
+            let (store, is_overflowing) =
+                (&server.engine.store, effects.compression_budget.is_some());
             let next = &self.requests[first + self.window.len()..];
             for slot in next[..max.min(next.len())].iter().filter_map(|request| request.slot) {
-                shards.prefetch_latch(shards.of_slot(slot));
+                if is_overflowing {
+                    store.prefetch_shard(store.shards.of_slot(slot));
+                } else {
+                    store.shards.prefetch_latch(store.shards.of_slot(slot));
+                }
             }
         }
         self.window.len()

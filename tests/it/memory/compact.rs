@@ -18,7 +18,7 @@ fn number(client: &mut Client, field: &str) -> u64 {
 }
 
 /// Returns about 500 bytes that compress well only with a dictionary.
-fn record(n: usize) -> String {
+pub(crate) fn record(n: usize) -> String {
     let fields = "identifier created_at billing_address shipping_method preferred_language \
         loyalty_points newsletter_opt_in last_login_device referral_source payment_provider \
         currency_code warehouse_region discount_tier support_contact time_zone_offset \
@@ -281,6 +281,25 @@ fn data_fits_again_after_a_write_only_cache_gets_room() {
         set_records(&mut client, 6000);
         assert_eq!(number(&mut client, "evicted_keys"), evicted, "flushes: {flushes}");
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
+fn overflowing_cache_compresses_new_strings_at_once_and_expands_hot_ones() {
+    let mut cache = Cache::start("volatile-lru");
+    wait_until("keys are evicted", || {
+        cache.write(true);
+        number(&mut cache.client, "evicted_keys") > 0
+    });
+    let (client, value) = (&mut cache.client, record(1));
+    let is_compressed =
+        |client: &mut Client| matches!(client.call(&["MEMORY", "USAGE", "new"]), Reply::Int(..300));
+    client.call(&["SET", "new", &value]);
+    assert!(is_compressed(client));
+    wait_until("reads have expanded it", || {
+        assert_eq!(client.call(&["GET", "new"]), Reply::Bulk(value.clone().into()));
+        !is_compressed(client)
+    });
 }
 
 /// Uncompressed values without a TTL would displace all others.

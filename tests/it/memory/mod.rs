@@ -1,8 +1,9 @@
 //! Memory use and its limits: buffers, compact entries, eviction, expiry and defragmentation.
 
+mod admission;
 mod bless;
 mod buffers;
-mod compact;
+pub(crate) mod compact;
 pub(crate) mod database_limits;
 mod defrag;
 pub(crate) mod eviction;

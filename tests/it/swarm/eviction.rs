@@ -4,12 +4,14 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
 use super::deployment::{
-    Deployment, HEADROOM_BYTES, Router, command, expect_ok, info, settled_memory,
+    Deployment, HEADROOM_BYTES, Router, call_once, command, eventually, expect_ok, info,
+    set_limits, settled_memory, text,
 };
 use super::plan::{Feature, Plan};
 use super::workload;
+use crate::memory::compact::record;
 use crate::memory::fits_again::{Mixture, run_all};
-use crate::support::{Client, Reply, wait_until};
+use crate::support::{Client, Reply, Server, wait_until};
 
 /// The buffers of a synchronization count up to about a megabyte each.
 const SYNC_HEADROOM_BYTES: u64 = 3_000_000;
@@ -127,6 +129,61 @@ pub(super) fn check_compression(plan: &Plan, deployment: &Deployment<'_>, rng: &
     run_all(&mut Client::connect(port).expect("the server runs"), &mixture.writes);
     assert_eq!(evicted_keys(port), evicted, "compressible values have evicted keys");
     expect_ok(port, "CONFIG SET maxmemory 0");
+}
+
+/// Turns a node into a cache that overflows: first without lookups, so that it stops compressing, and
+/// then with them. Meanwhile it saves and a new replica synchronizes. This deletes the keys of the workload.
+pub(super) fn check_full_cache(plan: &Plan, deployment: &Deployment<'_>, rng: &mut StdRng) {
+    const BATCH: usize = 500;
+    if plan.is_tiered() {
+        return;
+    }
+    let (mut router, key) =
+        (Router::new(&deployment.addresses()), |n| plan.key(0, &format!("page:{n}")));
+    router.call(0, command!["DEL", key(0)]);
+    let (port, policy) =
+        (router.owner(0), ["allkeys-lru", "allkeys-lfu"].choose(rng).expect("some"));
+    expect_ok(port, "FLUSHALL SYNC");
+    set_limits(port, "");
+    expect_ok(port, &format!("CONFIG SET maxmemory-policy {policy} repl-backlog-size 16384"));
+    let (evicted, limit) = (evicted_keys(port), settled_memory(port) + (2 << 20));
+    expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
+    let (mut written, value) = (0, |n| String::from_iter((n..n + 4).map(record)));
+    let mut send = |commands: Vec<_>| {
+        eventually(|| {
+            let replies = router.send_to(port, &commands).ok_or("no connection")?;
+            match replies.iter().find(|it| matches!(it, Reply::Error(_))).map(Reply::to_string) {
+                Some(error) if error.starts_with("-OOM") => panic!("{error}"),
+                Some(error) => Err(error),
+                None => Ok(replies),
+            }
+        })
+    };
+    let replica = Server::start(&["--threads", "2", "--enable-debug-command", "yes"]);
+    for (goal, looks_up) in [(5000, false), (7000, false), (9000, true)] {
+        while evicted_keys(port) < evicted + goal {
+            let numbers = written..written + BATCH;
+            written = numbers.end;
+            assert!(written < 200 * BATCH, "the cache does not overflow");
+            send(numbers.clone().map(|n| command!["SET", key(n), value(n)]).collect());
+            if looks_up {
+                let replies = send(numbers.clone().map(|n| command!["GET", key(n)]).collect());
+                let found = Vec::from_iter(
+                    numbers.zip(replies).filter(|it| matches!(it.1, Reply::Bulk(_))),
+                );
+                assert!(
+                    !found.is_empty() && found.iter().all(|(n, reply)| text(reply) == value(*n))
+                );
+            }
+        }
+        if goal == 5000 {
+            call_once(port, "BGSAVE SCHEDULE");
+            expect_ok(replica.port, &format!("REPLICAOF 127.0.0.1 {port}"));
+        }
+    }
+    expect_ok(port, "CONFIG SET maxmemory 0");
+    let digest = |port| call_once(port, "DEBUG DIGEST").expect("the server runs");
+    wait_until("the replica has the same keys", || digest(replica.port) == digest(port));
 }
 
 /// The workload can fill the device of tiered storage beyond its fill level, which rightly evicts small

@@ -107,6 +107,9 @@ fn run_seed(seed: u64) {
     search::send_foreign_definitions(&plan, &deployment);
     checks::restart_from_files(&plan, &mut deployment, rng);
     search::check_flush(&plan, &mut deployment);
+    if plan.has(Feature::Eviction) {
+        eviction::check_full_cache(&plan, &deployment, rng);
+    }
     let (kept, sent) = (history.acknowledged(), history.outcomes.len());
     let (elapsed, failures) = (started.elapsed(), history.failures);
     println!("seed {seed}: {kept} of {sent} writes kept, {elapsed:.1?}, failures: {failures:?}");

@@ -128,6 +128,22 @@ impl WakeSet {
     }
 }
 
+/// Starts to move a cache line to this CPU, ready for writing.
+#[inline]
+pub fn prefetch_for_write(address: *const u8) {
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    // SAFETY: a prefetch is a hint and does not access memory architecturally.
+    unsafe {
+        std::arch::asm!("prefetchw [{0}]", in(reg) address, options(nostack, preserves_flags));
+    }
+    #[cfg(all(target_arch = "aarch64", not(miri)))]
+    // SAFETY: as above.
+    unsafe {
+        std::arch::asm!("prfm pstl1keep, [{0}]", in(reg) address, options(nostack, preserves_flags));
+    }
+    let _ = address;
+}
+
 #[repr(align(128))]
 struct Shard<T> {
     latch: Latch,
@@ -189,18 +205,14 @@ impl<T> Shards<T> {
     /// Starts to move the latch of a shard to this CPU's cache, ready for writing.
     #[inline]
     pub fn prefetch_latch(&self, shard: usize) {
-        let latch = &raw const self.shards[shard].latch;
-        #[cfg(all(target_arch = "x86_64", not(miri)))]
-        // SAFETY: a prefetch is a hint and does not access memory architecturally.
-        unsafe {
-            std::arch::asm!("prefetchw [{0}]", in(reg) latch, options(nostack, preserves_flags));
-        }
-        #[cfg(all(target_arch = "aarch64", not(miri)))]
-        // SAFETY: as above.
-        unsafe {
-            std::arch::asm!("prfm pstl1keep, [{0}]", in(reg) latch, options(nostack, preserves_flags));
-        }
-        let _ = latch;
+        prefetch_for_write((&raw const self.shards[shard].latch).cast());
+    }
+
+    /// Returns the addresses of the cache lines of a shard, for prefetching.
+    #[inline]
+    pub fn cache_lines(&self, shard: usize) -> impl Iterator<Item = *const u8> {
+        let start = (&raw const self.shards[shard]).cast::<u8>();
+        (0..size_of::<Shard<T>>() / 64).map(move |line| start.wrapping_add(64 * line))
     }
 
     /// Tries to latch one more shard, without waiting.

@@ -33,7 +33,7 @@ mod sync;
 pub use atomic_slot_set::AtomicSlotSet;
 pub use barrier::{Barrier, spin_wait};
 pub use block_handle::{BlockHandle, CancelOutcome};
-pub use held::{HeldLatches, ShardSet, Shards, WakeSet};
+pub use held::{HeldLatches, ShardSet, Shards, WakeSet, prefetch_for_write};
 pub use lock_table::{
     KeyspaceAccess, LockRequest, LockTable, LockTarget, LockWaker, OwnerKind, RequestId,
 };

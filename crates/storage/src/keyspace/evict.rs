@@ -174,7 +174,7 @@ impl EvictableCounts {
     /// that are evenly spread make each shard typical. Those with a common hash tag may not be.
     pub fn samples_per_shard(&self) -> usize {
         let average = self.total() / self.sums.len() as u64;
-        if self.largest > SKEW_FACTOR_MAX * average { 1 } else { (average / 2).max(1) as usize }
+        if self.largest > SKEW_FACTOR_MAX * average { 1 } else { average.max(1) as usize }
     }
 
     /// Picks a shard with a probability proportional to its key count. The total must not be zero.
@@ -216,21 +216,16 @@ impl EvictionPool {
 
     /// Adds a candidate, and drops the worst one if the pool is full.
     pub fn add(&mut self, candidate: EvictionCandidate) {
-        let is_same_key =
-            |other: &EvictionCandidate| other.db == candidate.db && other.hash == candidate.hash;
-        if let Some(at) = self.0.iter().position(is_same_key) {
-            self.0.remove(at);
-        }
-        let at = self.0.partition_point(|other| other.score < candidate.score);
-        self.0.insert(at, candidate);
-        if self.0.len() > Self::LEN_MAX {
-            self.0.remove(0);
-        }
+        self.0.retain(|other| (other.db, other.hash) != (candidate.db, candidate.hash));
+        self.extend([candidate]);
     }
 
-    /// Returns `true` if a candidate with this score would stay in the pool.
-    fn would_accept(&self, score: u64) -> bool {
-        self.0.len() < Self::LEN_MAX || self.0.first().is_none_or(|min| min.score < score)
+    /// A key whose score has changed can be in the pool twice. One of the two is then stale.
+    fn extend(&mut self, candidates: impl IntoIterator<Item = EvictionCandidate>) {
+        self.0.extend(candidates);
+        self.0.sort_unstable_by_key(|it| (it.score, it.hash.rotate_left(32)));
+        self.0.dedup();
+        self.0.drain(..self.0.len().saturating_sub(Self::LEN_MAX));
     }
 
     /// Removes and returns the best candidate.
@@ -252,14 +247,11 @@ impl EvictionPool {
         let worse = entries.len().saturating_sub(Self::LEN_MAX);
         if worse > 0 {
             entries.select_nth_unstable_by_key(worse, |it| it.0);
-            entries[worse..].sort_unstable_by_key(|it| it.0);
         }
-        for &(score, db, ref entry) in entries[worse..].iter().rev() {
-            if self.would_accept(score) {
-                let Key { hash, slot, .. } = Key::new(entry.key_bytes());
-                self.add(EvictionCandidate { score, db, slot, hash });
-            }
-        }
+        self.extend(entries[worse..].iter().map(|&(score, db, ref entry)| {
+            let Key { hash, slot, .. } = Key::new(entry.key_bytes());
+            EvictionCandidate { score, db, slot, hash }
+        }));
     }
 }
 
@@ -358,6 +350,7 @@ impl Keyspace<'_> {
                 } else if keys * DENSE_RATIO < all {
                     tables[table].random_expiring(rng)
                 } else {
+                    prefetch_line(std::ptr::from_ref(&tables[table]).cast());
                     runs.push((shard, db, table, volatile, samples));
                     count -= samples;
                     continue;
@@ -366,6 +359,13 @@ impl Keyspace<'_> {
                     pool.add_best(&mut [(score(scope.policy, access, &entry), db, entry)]);
                 }
                 count -= 1;
+            }
+        }
+        for &(shard, db, table, ..) in &runs {
+            // A small table has only these buckets.
+            let table = &self.shard(shard).db(db).tables[table];
+            if table.len() < EVICTION_BATCH_MAX {
+                (0..4).for_each(|quarter| table.prefetch_bucket(quarter << 62));
             }
         }
         // Prefetch all entries before reading any, so that the cache misses overlap.
@@ -453,7 +453,11 @@ impl Keyspace<'_> {
         if self.store.config.maxmemory_policy.get().is_lfu() {
             let (was_reused, keys) =
                 (entry.access() & REUSED != 0, self.store.counts[index].get(false));
-            let feedback = self.shard_mut(index).ghosts.insert((db, hash), was_reused, keys);
+            let feedback = self.shard_mut(index).ghosts.get_or_insert_default().insert(
+                (db, hash),
+                was_reused,
+                keys,
+            );
             self.effects.eviction_feedback.add(feedback);
         }
         Some(entry)

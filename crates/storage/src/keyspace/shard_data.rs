@@ -29,11 +29,14 @@ pub struct ShardData {
     pub waiters: Waiters,
     pub watchers: Watchers,
     pub(super) tracked: TrackingTable,
-    pub(super) ghosts: Ghosts,
+    pub(super) ghosts: Option<Box<Ghosts>>,
     pub(super) expire_cursor: ExpireCursor,
     /// No database below this number has a snapshot in progress.
     snapshot_cursor: u16,
 }
+
+// With its latch, a larger shard would take another 128 bytes, or 128 KiB of each server.
+const _: () = assert!(size_of::<ShardData>() <= 624);
 
 impl ShardData {
     pub(super) fn new(empty: Arc<EmptyDb>, count: Arc<ShardCount>) -> Self {
@@ -45,7 +48,7 @@ impl ShardData {
             watchers: Watchers::default(),
             tracked: TrackingTable::default(),
             expire_cursor: ExpireCursor::default(),
-            ghosts: Ghosts::default(),
+            ghosts: None,
             snapshot_cursor: 0,
         }
     }
@@ -69,7 +72,7 @@ impl ShardData {
     pub(super) fn free_unused(&mut self) {
         self.dbs.free_unused();
         if self.db(0).is_empty() && self.dbs.values().all(Db::is_empty) {
-            self.ghosts = Ghosts::default();
+            self.ghosts = None;
         }
     }
 

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
 use parking_lot::Mutex;
-use tsubame_base::shard::{AtomicSlotSet, KeyspaceAccess, LockTable, Shards, shard_count};
+use tsubame_base::shard::{
+    AtomicSlotSet, KeyspaceAccess, LockTable, Shards, prefetch_for_write, shard_count,
+};
 use tsubame_base::sys::unix_ms;
 use tsubame_config::Config;
+use tsubame_types::table::prefetch_line;
 
 use super::admission::Admission;
 use super::compact::Compaction;
@@ -168,6 +171,14 @@ impl Store {
     /// The caller holds the global barrier.
     pub fn set_has_search_indexes(&self, has_any: bool) {
         self.has_search_indexes.store(has_any, Ordering::Relaxed);
+    }
+
+    /// Prefetches what is needed to insert or remove a key, except for its table. Needs no latch.
+    #[inline]
+    pub fn prefetch_shard(&self, shard: usize) {
+        self.shards.prefetch_latch(shard);
+        self.shards.cache_lines(shard).for_each(prefetch_line);
+        prefetch_for_write(Arc::as_ptr(&self.counts[shard]).cast());
     }
 
     /// Returns a lower bound for the expiry times in a shard, in Unix milliseconds.

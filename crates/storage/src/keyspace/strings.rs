@@ -59,7 +59,13 @@ impl Keyspace<'_> {
             (is_string, entry.expires_at_ms())
         };
         match self.modify_entry(key, modify) {
-            None => self.insert_entry(key, new_entry(None)),
+            None => {
+                let mut entry = new_entry(None);
+                if self.effects.compression_budget > Some(0) {
+                    self.compress_new_string(&mut entry, value);
+                }
+                self.insert_entry(key, entry);
+            }
             Some((true, expiry)) => self.replaced_in_place(key, expiry, ttl),
             Some((false, expiry)) => self.without_touch(|ks| ks.put_entry(key, new_entry(expiry))),
         }

@@ -73,8 +73,9 @@ pub struct Effects {
     pub locks: LockSet,
     pub cold_values: LoadedValues,
     pub expansions: Expansions,
-    /// A sweep will soon try each new value, so those that look random are rejected at once.
-    pub tests_new_strings: bool,
+    /// `Some` in a cache that overflows, where a sweep would soon try each new string. This many more
+    /// bytes of them are compressed as they are stored.
+    pub compression_budget: Option<usize>,
     /// What evictions have yet to report to [`Store::admission`].
     pub eviction_feedback: Feedback,
     pub documents: ChangedDocuments,
@@ -109,7 +110,7 @@ impl Effects {
         let Self {
             needs_acks: _,
             eviction_feedback: _,
-            tests_new_strings: _,
+            compression_budget: _,
             ready,
             events,
             garbage,
@@ -475,7 +476,7 @@ impl<'a> Keyspace<'a> {
             unsafe { found.record_access(|bits| access.after_access(bits)) };
             // SAFETY: as above.
             let is_hot = found.is_compact() && unsafe { found.record_compact_read(self.now_ms) };
-            if is_hot && self.may_expand_for_read() {
+            if is_hot && self.is_worth_expanding() && self.may_expand_for_read() {
                 return self.expand_for_read(key);
             }
         }
@@ -661,9 +662,6 @@ impl<'a> Keyspace<'a> {
             // The urgent sweep spares a new key only if it has been accessed again.
             entry.mark_idle();
         }
-        if self.effects.tests_new_strings {
-            entry.reject_if_random();
-        }
         let db = self.db;
         if self.effects.undo.is_active() {
             self.save_absence(db, key);
@@ -680,7 +678,7 @@ impl<'a> Keyspace<'a> {
     fn record_missing_key(&mut self, key: &Key<'_>) -> bool {
         let id = (self.db, key.hash);
         self.store.config.maxmemory_policy.get().is_lfu()
-            && self.shard_for_key_mut(key).ghosts.record_request(id)
+            && self.shard_for_key_mut(key).ghosts.as_mut().is_some_and(|it| it.record_request(id))
     }
 
     /// Sets the idle time or frequency of an existing key, if `maxmemory-policy` tracks that

@@ -56,6 +56,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     // Job queues read this field, and warn if their keys can be evicted.
     let policy = out.db.map_or(config.maxmemory_policy.get(), |db| config.eviction_policy(db));
     out.field("maxmemory_policy", policy.word());
+    out.field("lfu_reuse_weight", server.engine.store.admission.weight().round() as u64);
     if config.database_limits.is_set() {
         let scope = EvictionScope::new(&server.engine.store, DbFilter::All);
         out.field("evictable_databases", scope.eligible_dbs(&server.engine.store).count());

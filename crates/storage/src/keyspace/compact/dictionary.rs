@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use tsubame_types::codec;
 use zstd::zstd_safe::{CDict, DDict};
 
-const LEVEL: i32 = 3;
+/// Level 3 saves 4% more than level 1. Below this memory limit, its larger tables take more than that.
+const LEVEL_3_LIMIT_BYTES_MIN: u64 = 10 << 20;
 const DICTIONARY_BYTES_MAX: usize = 64 << 10;
 
 /// A replaced dictionary with fewer values costs more memory than it is worth.
@@ -74,7 +75,8 @@ impl Dictionary {
 impl Codec {
     /// Trains a dictionary on the concatenated `samples` with these lengths. That takes about
     /// 15 ms for each megabyte.
-    pub(super) fn train(samples: &[u8], lens: &[usize]) -> Self {
+    pub(super) fn train(samples: &[u8], lens: &[usize], memory_limit: u64) -> Self {
+        let level = if (1..LEVEL_3_LIMIT_BYTES_MIN).contains(&memory_limit) { 1 } else { 3 };
         let content =
             codec::train_dictionary(samples, lens, DICTIONARY_BYTES_MAX.min(samples.len() / 8));
         let dictionary = Arc::new(Dictionary {
@@ -86,7 +88,7 @@ impl Codec {
             is_retiring: AtomicBool::new(false),
             moves: AtomicI64::new(0),
         });
-        Self { prepared: CDict::create(&content, LEVEL), dictionary }
+        Self { prepared: CDict::create(&content, level), dictionary }
     }
 
     /// Replaces the contents of `payload`. Returns `false` if compression fails.

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_config::Config;
+use tsubame_types::codec;
 use tsubame_types::node_compression::NodeStats;
 
 pub(super) use self::dictionary::Dictionary;
@@ -36,6 +37,17 @@ const PAYLOAD_BYTES_MAX: usize = u16::MAX as usize - 24;
 
 /// The entries that reads have expanded may exceed the memory limit by one part in this many.
 const UNCOUNTED_DIVISOR: u64 = 64;
+
+/// In a cache that overflows, each expansion makes a sweep find and compress another value. That costs
+/// about as much as this many reads of a compressed one.
+const READS_PER_EXPANSION: u32 = 16;
+
+/// See [`Compaction::decompressed_bytes`]. An entry does not know its store.
+static DECOMPRESSED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+pub(super) fn record_decompression(pending_bytes: usize) {
+    DECOMPRESSED_BYTES.fetch_add(pending_bytes as u64, Ordering::Relaxed);
+}
 
 /// The state that the compact entries of a store share.
 #[derive(Debug)]
@@ -87,6 +99,20 @@ impl Compaction {
     #[inline]
     pub fn counted_pending_bytes(&self) -> u64 {
         self.pending_bytes().saturating_sub(self.uncounted_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Returns the pending bytes of the values that commands have recently decompressed in place.
+    #[inline]
+    pub fn decompressed_bytes(&self) -> u64 {
+        DECOMPRESSED_BYTES.load(Ordering::Relaxed)
+    }
+
+    /// Lets that number decay within about the time after which a value is idle. One thread calls this
+    /// `hz` times a second.
+    pub fn tick(&self, hz: u64) {
+        let decay = self.decompressed_bytes().div_ceil(hz * u64::from(sweep::IDLE_S));
+        DECOMPRESSED_BYTES.fetch_sub(decay, Ordering::Relaxed);
+        self.dictionaries.tick(self.is_forced, self.memory_limit());
     }
 
     /// Returns the original size of all compressed values and nodes minus their compressed size.
@@ -152,6 +178,26 @@ impl Store {
 }
 
 impl Keyspace<'_> {
+    /// Compresses an entry with this `text` before it is inserted. That saves a sweep the search for
+    /// it, and leaves no hole in a slab.
+    #[inline(never)]
+    pub(super) fn compress_new_string(&mut self, entry: &mut Entry, text: &[u8]) {
+        let (compaction, budget) = (&self.store.compaction, &mut self.effects.compression_budget);
+        match entry.pending_bytes() {
+            0 => {}
+            _ if codec::looks_random(text) => entry.set_incompressible(true),
+            bytes => {
+                *budget = budget.map(|it| it.saturating_sub(bytes));
+                compaction.compact(entry, &mut compaction.compressor(Urgency::Immediate));
+            }
+        }
+    }
+
+    /// Decides about a value that is being read repeatedly.
+    pub(super) fn is_worth_expanding(&self) -> bool {
+        self.effects.compression_budget.is_none() || rand::random_ratio(1, READS_PER_EXPANSION)
+    }
+
     pub(super) fn may_expand_for_read(&self) -> bool {
         let compaction = &self.store.compaction;
         let (limit, uncounted) = (compaction.memory_limit(), &compaction.uncounted_bytes);

@@ -27,7 +27,7 @@ const TRIED_BYTES_MIN: usize = 256;
 const REPEATS_MAX: u16 = 16_384;
 
 /// The seconds without an access after which an entry is idle.
-const IDLE_S: u32 = 10;
+pub(super) const IDLE_S: u32 = 10;
 
 /// A list or stream that is in use is compressed if it has had this many pending bytes for that time.
 const BACKLOG_BYTES_MIN: usize = 1 << 20;

@@ -5,7 +5,7 @@
 //! dictionary starts a *generation*, in which the sweeps retry the values that they have rejected.
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread;
 
@@ -46,6 +46,8 @@ pub struct Dictionaries {
     state: Mutex<State>,
     generation: AtomicU32,
     trainings: AtomicU32,
+    /// In bytes, or 0.
+    memory_limit: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -159,7 +161,8 @@ impl Dictionaries {
 
     /// Starts a training whose samples have stopped growing, and drops an unused dictionary. Call
     /// this periodically.
-    pub fn tick(self: &Arc<Self>, is_forced: bool) {
+    pub fn tick(self: &Arc<Self>, is_forced: bool, memory_limit: u64) {
+        self.memory_limit.store(memory_limit, Ordering::Relaxed);
         let mut state = self.state.lock();
         let len = state.samples.bytes.len();
         if std::mem::replace(&mut state.samples.checked_len, len) == len {
@@ -217,7 +220,7 @@ impl Dictionaries {
         let (samples, old) = (std::mem::take(&mut state.samples), state.codec.clone());
         let train = move || {
             let started_ms = monotonic_ms();
-            let codec = samples.train(old.as_deref());
+            let codec = samples.train(old.as_deref(), this.memory_limit.load(Ordering::Relaxed));
             drop((samples, old));
             this.finish_training(resets, codec, started_ms);
         };
@@ -278,11 +281,11 @@ impl State {
 
 impl Samples {
     /// Returns `None` if the result is not clearly better than `old`.
-    fn train(&self, old: Option<&Codec>) -> Option<Codec> {
+    fn train(&self, old: Option<&Codec>, memory_limit: u64) -> Option<Codec> {
         let (test_lens, lens) = self.lens.split_at(self.lens.len() / TEST_DIVISOR);
         let (test_bytes, bytes) = self.bytes.split_at(test_lens.iter().sum());
         os::unmap_large_blocks_when_freed();
-        let new = Codec::train(bytes, lens);
+        let new = Codec::train(bytes, lens, memory_limit);
         let output_bytes = |codec: &Codec| {
             let (mut rest, mut payload) = (test_bytes, Vec::new());
             let compress = |len: &usize| {

@@ -29,7 +29,7 @@ use tsubame_types::zset::Zset;
 
 use super::compact_hash::{self, CompactHash};
 use super::{COMPACT, Entry, FORM, IDLE, INDIRECT, LAYOUT, MARK, OBJECT, TEXT, ValueRef};
-use crate::keyspace::compact::{Attempt, Compressor, Dictionary, Template};
+use crate::keyspace::compact::{Attempt, Compressor, Dictionary, Template, record_decompression};
 use crate::keyspace::obj::{Obj, ObjType, WrongType};
 
 const ENCODING_BITS: u32 = 3;
@@ -147,7 +147,7 @@ impl Entry {
     #[inline]
     pub fn expand(&mut self) {
         if self.is_compact() {
-            self.replace_encoding(self.expanded_copy());
+            self.replace_with_expanded(self.expanded_copy());
         }
     }
 
@@ -158,7 +158,14 @@ impl Entry {
             return Err(self.wrong_type());
         }
         let copy = Some(self.expanded_copy()).filter(|copy| copy.obj().is_some_and(has_type));
-        copy.map(|copy| self.replace_encoding(copy)).ok_or(WrongType)
+        copy.map(|copy| self.replace_with_expanded(copy)).ok_or(WrongType)
+    }
+
+    fn replace_with_expanded(&mut self, copy: Entry) {
+        if self.parts().dictionary.is_some() {
+            record_decompression(copy.pending_bytes());
+        }
+        self.replace_encoding(copy);
     }
 
     /// Makes a small collection compact if that saves memory. Returns `true` if it did.
@@ -208,18 +215,6 @@ impl Entry {
                 self.set_incompressible(attempt == Attempt::Rejected);
                 attempt
             }
-        }
-    }
-
-    /// Marks a string that [`Entry::compress`] would reject at first sight. That is much cheaper
-    /// while its bytes are in the CPU cache.
-    #[inline(never)]
-    pub(in crate::keyspace) fn reject_if_random(&mut self) {
-        if !self.is_compact()
-            && self.pending_bytes() > 0
-            && matches!(self.value(), ValueRef::Bytes(text) if codec::looks_random(text))
-        {
-            self.set_incompressible(true);
         }
     }
 

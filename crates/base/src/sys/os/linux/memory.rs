@@ -47,7 +47,7 @@ pub fn unmap_large_blocks_when_freed() {
 /// faulted back in from the page cache.
 pub fn release_code_pages() {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
-    for (start, end) in maps.lines().filter_map(parse_code_mapping) {
+    for (start, end) in code_mappings(&maps) {
         let start = with_exposed_provenance_mut(start);
         // SAFETY: the mapping is read-only and backed by a file, so its pages have the same content
         // when they are faulted in again.
@@ -105,14 +105,20 @@ fn mappings_with_huge_pages(maps: &str) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
-/// Parses a line of `/proc/self/maps`. Returns the address range if it is a file-backed code
-/// mapping.
-fn parse_code_mapping(line: &str) -> Option<(usize, usize)> {
-    let mut fields = line.split_ascii_whitespace();
-    let (start, end) = fields.next()?.split_once('-')?;
-    let (is_code, has_file) = (fields.next()? == "r-xp", fields.nth(3)?.starts_with('/'));
-    let address = |hex| usize::from_str_radix(hex, 16).ok();
-    (is_code && has_file).then_some((address(start)?, address(end)?))
+/// Returns the address ranges in `/proc/self/maps` that hold the code of a file, or its read-only start
+/// with the constants and the relocation table.
+fn code_mappings(maps: &str) -> impl Iterator<Item = (usize, usize)> {
+    let mut last_path = "";
+    maps.lines().filter_map(move |line| {
+        let (mut fields, number) =
+            (line.split_ascii_whitespace(), |hex| usize::from_str_radix(hex, 16).ok());
+        let (start, end) = fields.next()?.split_once('-')?;
+        let (permissions, offset, path) = (fields.next()?, number(fields.next()?)?, fields.nth(2)?);
+        // The loader has written to later read-only mappings. In a small library, they have offset 0 too.
+        let is_start = std::mem::replace(&mut last_path, path) != path && offset == 0;
+        let is_code = permissions == "r-xp" || permissions == "r--p" && is_start;
+        (is_code && path.starts_with('/')).then_some((number(start)?, number(end)?))
+    })
 }
 
 #[cfg(test)]
@@ -129,15 +135,12 @@ mod tests {
 
     #[test]
     fn only_file_backed_code_mappings_are_selected() {
-        let file = "5581c000-5592d000 r-xp 00123000 fe:00 4242      /usr/bin/tsubame";
-        assert_eq!(parse_code_mapping(file), Some((0x5581_c000, 0x5592_d000)));
-        for other in [
-            "5581c000-5592d000 rw-p 00123000 fe:00 4242      /usr/bin/tsubame",
-            "7ffd1000-7ffd3000 r-xp 00000000 00:00 0         [vdso]",
-            "7f0010000-7f0020000 r-xp 00000000 00:00 0",
-            "",
-        ] {
-            assert_eq!(parse_code_mapping(other), None, "{other}");
-        }
+        let maps = "1000-2000 r--p 00000000 fe:00 42  /lib/small.so
+            2000-3000 r-xp 00000000 fe:00 42  /lib/small.so
+            3000-4000 r--p 00000000 fe:00 42  /lib/small.so
+            4000-5000 rw-p 00001000 fe:00 42  /lib/small.so
+            5000-6000 r-xp 00000000 00:00 0   [vdso]
+            6000-7000 r-xp 00000000 00:00 0\n\n";
+        assert_eq!(Vec::from_iter(code_mappings(maps)), [(0x1000, 0x2000), (0x2000, 0x3000)]);
     }
 }
