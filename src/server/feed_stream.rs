@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 use tsubame_config::StreamLimits;
 use tsubame_storage::feed::{FeedStats, Measurement, Outbox, Record};
-use tsubame_storage::keyspace::{FromConfig, Key, Keyspace, NotifyClass, Obj, ObjType};
+use tsubame_storage::keyspace::{Change, FromConfig, Key, KeyEvent, Keyspace, Obj, ObjType};
 use tsubame_types::node_tiering::{NodeLoader, TieredNodes};
 use tsubame_types::stream::{
     Field, RefPolicy, Stream, StreamId, StreamMetadata, StreamNodeLimits, TrimOptions, TrimStrategy,
@@ -78,7 +78,7 @@ pub fn append<'r>(
             });
         }
     }
-    ks.changed_without_capture(key, NotifyClass::STREAM, "xadd", records.len());
+    ks.record(key, Change::new(KeyEvent::FeedAppend, records.len()));
     if is_too_long {
         trim(server, ks, key, len_max);
     }
@@ -179,7 +179,7 @@ pub fn release(
 fn bless(ks: &mut Keyspace<'_>, key: &Key<'_>) {
     if ks.peek_shared(key).is_some_and(|found| !found.is_blessed()) {
         ks.set_blessed(key, true);
-        ks.metadata_changed(key, 1);
+        ks.record(key, Change::new(KeyEvent::StreamMetadata, 1));
         ks.propagate_blessed(key.bytes, true);
     }
 }
@@ -296,7 +296,7 @@ fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) -> 
     let position = position.filter(|(last_read, _)| *last_read < first_id);
     let unread = position.map_or(0, |(_, unread)| unread.saturating_sub(len));
     ks.propagate_as(|args| args.arg("XTRIM").arg(key.bytes).arg("MAXLEN").number(len));
-    ks.changed_without_capture(key, NotifyClass::STREAM, "xtrim", trimmed as usize);
+    ks.record(key, Change::new(KeyEvent::FeedTrim, trimmed as usize));
     count(ks, key, |stats| {
         stats.trimmed += trimmed;
         stats.trimmed_unread += unread;
@@ -331,7 +331,7 @@ fn release_pending(ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: usize) {
             });
         }
     }
-    ks.metadata_changed(key, pending);
+    ks.record(key, Change::new(KeyEvent::StreamMetadata, pending));
     count(ks, key, |stats| stats.trimmed_pending += pending as u64);
 }
 

@@ -11,11 +11,11 @@ use tsubame::commands::{
     int_arg,
 };
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
 use tsubame_storage::keyspace::value::{
     CorruptValue, Defrag, DefragCursor, Digest, Extension, ItemReader, ModuleItem, TypeDescriptor,
     Value,
 };
+use tsubame_storage::keyspace::{Change, KeyEvent, NotifyClass};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 pub(crate) static TYPES: &[ValueType] = &[
@@ -55,7 +55,7 @@ fn gauge_add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     gauge.count = gauge.count.wrapping_add(1);
     gauge.sum += number as f64;
     gauge.last = number as f32;
-    cx.ks.changed(&key, GAUGE.event_class, "testgauge.add", 1);
+    cx.ks.record(&key, Change::new(MODULE_EVENT, 1));
     cx.reply.ok();
     Ok(())
 }
@@ -126,7 +126,7 @@ fn log_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let index = usize::try_from(int_arg(args, 2)?).map_err(|_| CommandError::Syntax)?;
     cx.ks.write_or_create::<Log>(&key)?.set(index, args.at(3).into());
-    cx.ks.changed(&key, LOG.event_class, "testlog.set", 1);
+    cx.ks.record(&key, Change::new(MODULE_EVENT, 1));
     cx.reply.ok();
     Ok(())
 }
@@ -284,3 +284,6 @@ impl IncrementalSnapshot for Log {
         self.snapshot = None;
     }
 }
+
+/// A real type adds its own events to the table.
+const MODULE_EVENT: KeyEvent = KeyEvent::TsAlter;

@@ -12,6 +12,7 @@ use super::directive::{Cell, Rewrite, Source};
 use super::manual::Syntax;
 use super::memory::{format_memory, parse_memory};
 use super::table::Config;
+use crate::key_event::KeyEvent;
 
 /// Each write is compared with every feed, and each feed has an outbox.
 const FEEDS_MAX: usize = 16;
@@ -31,25 +32,6 @@ const PENDING_ID_BYTES: u64 = 100;
 
 /// A lower `maxbytes` is probably a number without its unit.
 const BYTES_MIN: u64 = 64 << 10;
-
-/// The events that a feed can select.
-const EVENTS: &str = "del expired evicted expire persist rename_from rename_to move_from move_to \
-    copy_to restore sortstore bless unbless \
-    set append setrange incrby incrbyfloat setbit bitconvert pfadd pfcount pfdebug \
-    hset hdel hincrby hincrbyfloat hexpire hpersist hexpired \
-    lpush rpush lpop rpop linsert lset lrem ltrim \
-    sadd srem spop sinterstore sunionstore sdiffstore sexpire spersist sexpired \
-    zadd zincr zrem zremrangebyscore zremrangebyrank zremrangebylex zpopmin zpopmax zunionstore \
-    zinterstore zdiffstore zrangestore georadiusstore geosearchstore \
-    xadd xdel xtrim xgroup-create \
-    json.set json.mset json.merge json.del json.clear json.toggle json.strappend json.numincrby \
-    json.nummultby json.numpowby json.arrappend json.arrinsert json.arrpop json.arrtrim \
-    ts.create ts.alter ts.add ts.add:dest ts.incrby ts.decrby ts.del ts.createrule:src \
-    ts.createrule:dest ts.deleterule:src ts.deleterule:dest \
-    arset armset ardel ardelrange arinsert arring arseek vadd vrem vsetattr ft.sugadd ft.sugdel \
-    bf.reserve bf.add bf.madd bf.insert bf.loadchunk cf.reserve cf.add cf.addnx cf.insert \
-    cf.insertnx cf.del cf.compact cf.loadchunk cms.initbydim cms.initbyprob cms.incrby cms.merge \
-    topk.reserve topk.add topk.incrby tdigest.create tdigest.reset tdigest.add tdigest.merge";
 
 /// The definition of one feed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,11 +123,6 @@ impl PrefixFilter {
 }
 
 impl ChangeFeed {
-    /// Returns `true` if `name` is an event that a feed can select.
-    pub fn is_event(name: &str) -> bool {
-        EVENTS.split(' ').any(|known| known == name)
-    }
-
     /// Returns `true` if the feed covers a key.
     #[inline]
     pub fn covers(&self, db: u16, key: &[u8]) -> bool {
@@ -155,8 +132,8 @@ impl ChangeFeed {
 
     /// Returns `true` if the feed reports an event.
     #[inline]
-    pub fn selects(&self, event: &str) -> bool {
-        self.events.is_empty() || self.events.contains(&event)
+    pub fn selects(&self, event: KeyEvent) -> bool {
+        self.events.is_empty() || self.events.contains(&event.name())
     }
 
     /// Returns `true` if a key is the stream of this feed.
@@ -218,7 +195,7 @@ impl ChangeFeed {
             "match" => self.patterns.push(value.to_owned()),
             "events" => {
                 for name in value.split(',') {
-                    let event = EVENTS.split(' ').find(|it| it.eq_ignore_ascii_case(name));
+                    let event = KeyEvent::captured_names().find(|it| it.eq_ignore_ascii_case(name));
                     self.events.push(event.ok_or_else(|| {
                         format!("'{name}' is not an event such as set, hset, del or expired")
                     })?);

@@ -6,11 +6,12 @@
 use std::ops::ControlFlow;
 
 use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::sparse_array::SparseArray;
 
 use super::value::Array;
 use super::{
-    INDEX, INVALID_INDEX, KEY, READ, TYPE, VALUES, WRITE, parse_unsigned, read_steps, write_index,
+    INDEX, INVALID_INDEX, KEY, READ, VALUES, WRITE, parse_unsigned, read_steps, write_index,
     write_optional,
 };
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
@@ -79,7 +80,7 @@ fn arinsert(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let end = end.ok_or(CommandError::err("insert index overflow"))?;
     (first..end).zip(values.iter()).for_each(|(index, value)| _ = array.elements.set(index, value));
     array.cursor = Some(end - 1);
-    cx.ks.changed(&key, TYPE.event_class, ARINSERT.name, values.len());
+    cx.ks.record(&key, Change::new(KeyEvent::Arinsert, values.len()));
     write_index(&mut cx.reply, end - 1);
     Ok(())
 }
@@ -102,7 +103,7 @@ fn arring(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         array.cursor = Some(index);
     }
     let last = array.next_index() - 1;
-    cx.ks.changed(&key, TYPE.event_class, ARRING.name, values.len());
+    cx.ks.record(&key, Change::new(KeyEvent::Arring, values.len()));
     write_index(&mut cx.reply, last);
     Ok(())
 }
@@ -114,7 +115,7 @@ fn arseek(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     array.cursor = next.checked_sub(1);
-    cx.ks.changed(&key, TYPE.event_class, ARSEEK.name, 1);
+    cx.ks.record(&key, Change::new(KeyEvent::Arseek, 1));
     cx.reply.int(1);
     Ok(())
 }

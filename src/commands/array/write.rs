@@ -3,9 +3,10 @@
 use std::ops::RangeInclusive;
 
 use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 
 use super::value::Array;
-use super::{Bounds, END, INDEX, INDEX_MAX, KEY, START, TYPE, VALUES, WRITE, parse_index};
+use super::{Bounds, END, INDEX, INDEX_MAX, KEY, START, VALUES, WRITE, parse_index};
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, KeyFlags, KeySpec, Run,
@@ -16,6 +17,7 @@ const ELEMENTS_PER_LEAF: usize = 8;
 
 static ARSET: CommandSpec = CommandSpec {
     name: "arset",
+    event: Some(KeyEvent::Arset),
     summary: "Stores elements at consecutive indexes of an array. Creates the key if needed.",
     arity: Arity::AtLeast(4),
     args: &[KEY, INDEX, VALUES],
@@ -25,6 +27,7 @@ static ARSET: CommandSpec = CommandSpec {
 
 static ARMSET: CommandSpec = CommandSpec {
     name: "armset",
+    event: Some(KeyEvent::Armset),
     summary: "Stores elements at several indexes of an array. Creates the key if needed.",
     arity: Arity::AtLeast(4),
     args: &[KEY, Arg::block("data", &[INDEX, Arg::string("value")]).multiple()],
@@ -34,6 +37,7 @@ static ARMSET: CommandSpec = CommandSpec {
 
 static ARDEL: CommandSpec = CommandSpec {
     name: "ardel",
+    event: Some(KeyEvent::Ardel),
     summary: "Deletes elements of an array. Deletes the key if no element remains.",
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.union(Flags::FAST),
@@ -45,6 +49,7 @@ static ARDEL: CommandSpec = CommandSpec {
 
 static ARDELRANGE: CommandSpec = CommandSpec {
     name: "ardelrange",
+    event: Some(KeyEvent::Ardelrange),
     summary: "Deletes ranges of elements of an array. Deletes the key if no element remains.",
     complexity: "O(R*log(N)+M) for R ranges, N elements and M deleted elements.",
     arity: Arity::AtLeast(4),
@@ -107,7 +112,7 @@ fn store<'a>(
         stored += 1;
         added += usize::from(array.elements.set(index, value));
     }
-    cx.ks.changed(&key, TYPE.event_class, cx.spec.name, stored);
+    cx.ks.record(&key, Change::new(cx.spec.key_event(), stored));
     cx.reply.len_int(added);
     Ok(())
 }
@@ -121,7 +126,7 @@ fn remove(cx: &mut Cx<'_>, args: &Args<'_>, ranges: &[RangeInclusive<u64>]) -> C
         count = ranges.iter().map(|range| elements.remove(range)).sum();
         if count > 0 {
             let is_empty = elements.is_empty();
-            cx.ks.elements_removed(&key, TYPE.event_class, cx.spec.name, count, is_empty);
+            cx.ks.record(&key, Change::elements(cx.spec.key_event(), count, is_empty));
         }
     }
     cx.reply.len_int(count);

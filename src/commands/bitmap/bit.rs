@@ -1,7 +1,7 @@
 //! Single-bit commands: `GETBIT` and `SETBIT`.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 
 use super::parse_bit_offset;
 use crate::commands::{
@@ -71,7 +71,7 @@ fn setbit(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             old & mask != 0
         })?;
     if has_grown || was_set != new_bit {
-        cx.ks.changed(&key, NotifyClass::STRING, "setbit", 1);
+        cx.ks.record(&key, Change::new(KeyEvent::Setbit, 1));
     }
     cx.reply.int(i64::from(was_set));
     Ok(())

@@ -5,7 +5,7 @@ use std::collections::btree_map::{BTreeMap, Entry};
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, NotifyClass, ObjType, StrRef};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, KeyRef, Keyspace, ObjType, StrRef};
 use tsubame_types::bits::{BitOp, combine};
 
 use crate::commands::cost::{BYTES_PER_STEP, offload_if_expensive};
@@ -79,7 +79,7 @@ pub(super) fn bitop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (destination, len) = (cx.ks.key(args.at(2)), result.len());
     if len > 0 {
         cx.ks.set_raw(&destination, result);
-        cx.ks.changed(&destination, NotifyClass::STRING, "set", 1);
+        cx.ks.record(&destination, Change::new(KeyEvent::Set, 1));
     } else {
         cx.ks.delete(&destination);
     }

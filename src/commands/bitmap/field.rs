@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, Reply, parse_i64};
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::bitfield::{FieldType, Overflow};
 
 use super::check_bit_offset;
@@ -254,12 +254,12 @@ fn bitfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     })?;
     let changes = if has_grown { written } else { changed };
     if changes > 0 {
-        cx.ks.changed(&key, NotifyClass::STRING, "setbit", changes);
+        cx.ks.record(&key, Change::new(KeyEvent::Setbit, changes));
     } else if has_grown {
         // Every write has failed, but the string was created or extended for them. Redis and
         // Valkey do not propagate that, so their replicas diverge.
         cx.ks.propagate_as(|cmd| cmd.args(args.iter()));
-        cx.ks.capture(&key, "setbit");
+        cx.ks.record(&key, Change::new(KeyEvent::BitfieldGrowth, 0));
     }
     Ok(())
 }

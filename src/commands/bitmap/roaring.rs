@@ -2,7 +2,7 @@
 //! bitmap is an ordinary string here.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 
 use super::bitop::{BITOP, bitop};
 use crate::commands::{
@@ -36,7 +36,7 @@ fn bitconvert(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     if cx.ks.peek_string(&key)?.is_none() {
         cx.ks.set_raw(&key, Vec::new());
-        cx.ks.changed(&key, NotifyClass::NONE, "bitconvert", 1);
+        cx.ks.record(&key, Change::new(KeyEvent::Bitconvert, 1));
     }
     cx.reply.ok();
     Ok(())

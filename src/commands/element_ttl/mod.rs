@@ -9,7 +9,7 @@ use std::marker::PhantomData;
 
 use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, NotifyClass, Subkeys, Typed};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, NotifyClass, Subkeys, Typed};
 
 pub(crate) use self::expire::{expire, expireat, pexpire, pexpireat};
 pub(crate) use self::ttl::{expiretime, persist, pexpiretime, pttl, ttl};
@@ -25,10 +25,10 @@ pub(crate) trait Collection: Typed + Default {
     const DELETE_COMMAND: &str;
     /// The command that takes a Unix time in milliseconds.
     const EXPIRE_COMMAND: &str;
-    const DELETE_EVENT: &str;
-    const EXPIRE_EVENT: &str;
-    const EXPIRED_EVENT: &str;
-    const PERSIST_EVENT: &str;
+    const DELETE_EVENT: KeyEvent;
+    const EXPIRE_EVENT: KeyEvent;
+    const EXPIRED_EVENT: KeyEvent;
+    const PERSIST_EVENT: KeyEvent;
 
     /// Returns the server whose behavior applies.
     fn identity(cx: &Cx<'_>) -> Identity {
@@ -116,22 +116,22 @@ pub(crate) fn without_expired<'a, C: Collection>(
 pub(crate) fn notify_changes<C: Collection>(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
-    (event, subkeys): (&'static str, Subkeys),
+    (event, subkeys): (KeyEvent, Subkeys),
     changes: ElementChanges<C>,
 ) {
     if changes.has_expired {
-        cx.ks.notify(C::CLASS, C::EXPIRED_EVENT, key);
+        cx.ks.notify(key, C::EXPIRED_EVENT);
     }
     if changes.was_volatile && !changes.is_volatile {
         cx.ks.clear_field_expiry(key);
     }
-    cx.ks.elements_removed(key, C::CLASS, event, changes.count, changes.is_empty);
+    cx.ks.record(key, Change::elements(event, changes.count, changes.is_empty));
     cx.ks.attach_subkeys(key, event, subkeys);
 }
 
 /// Counts elements that a command has deleted by giving them an expiry time in the past, and
 /// returns the name of the event. Valkey treats that as an expiry, and Redis as a deletion.
-pub(crate) fn record_past_expiry<C: Collection>(cx: &mut Cx<'_>, count: usize) -> &'static str {
+pub(crate) fn record_past_expiry<C: Collection>(cx: &mut Cx<'_>, count: usize) -> KeyEvent {
     if !C::identity(cx).is_redis() {
         cx.ks.stats.expired_fields.add(count as u64);
     }

@@ -1,7 +1,7 @@
 //! BLESS: protects single keys from eviction. From Redis 8.12.
 
 use tsubame_base::protocol::{Args, OwnedArgs};
-use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, Keyspace};
 
 use super::scan::scan_blessed;
 use crate::commands::{
@@ -117,7 +117,10 @@ pub(super) fn set_blessed(
     let changes = ks.peek(key).ok_or(CommandError::NoSuchKey)?.is_blessed() != is_blessed;
     if changes {
         ks.set_blessed(key, is_blessed);
-        ks.changed(key, NotifyClass::GENERIC, if is_blessed { "bless" } else { "unbless" }, 1);
+        ks.record(
+            key,
+            Change::new(if is_blessed { KeyEvent::Bless } else { KeyEvent::Unbless }, 1),
+        );
         ks.propagate_blessed(key.bytes, is_blessed);
     }
     Ok(changes)

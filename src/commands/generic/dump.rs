@@ -8,7 +8,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::value::Digest;
-use tsubame_storage::keyspace::{Entry, FromConfig, NotifyClass, Obj, StrRef, Usage, ValueRef};
+use tsubame_storage::keyspace::{
+    Change, Entry, FromConfig, KeyEvent, Obj, StrRef, Usage, ValueRef,
+};
 use tsubame_storage::rdb;
 use tsubame_storage::rdb::{Decoded, Encoder, Format, PayloadError, PayloadWriter};
 use tsubame_types::Limits;
@@ -358,7 +360,7 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         if has_member_ttls {
             cx.server.replication.disconnect_replicas_without_member_ttls();
         }
-        cx.ks.changed(&key, NotifyClass::GENERIC, "restore", 1);
+        cx.ks.record(&key, Change::new(KeyEvent::Restore, 1));
         if let Some(old_kind) = old_kind {
             cx.ks.notify_overwritten(&key, old_kind);
         }
@@ -480,7 +482,7 @@ fn restore_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Ok(value) => {
             cx.ks.remove_silently(&key);
             cx.ks.insert_entry(&key, Entry::object(key.bytes, Obj::Extension(value), None));
-            cx.ks.changed(&key, NotifyClass::GENERIC, "restore", 1);
+            cx.ks.record(&key, Change::new(KeyEvent::Restore, 1));
             cx.reply.ok();
             Ok(())
         }

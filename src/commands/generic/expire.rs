@@ -2,7 +2,7 @@
 //! variants.
 
 use tsubame_base::protocol::{Args, escape_arg};
-use tsubame_storage::keyspace::{KeyRef, NotifyClass};
+use tsubame_storage::keyspace::{Change, KeyEvent, KeyRef};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
@@ -307,7 +307,7 @@ fn expire_generic(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> Comma
         cx.ks.delete_for_past_expiry(&key);
     } else {
         cx.ks.set_expiry(&key, Some(expires_at_ms));
-        cx.ks.changed(&key, NotifyClass::GENERIC, "expire", 1);
+        cx.ks.record(&key, Change::new(KeyEvent::Expire, 1));
         let conditions = args.from(3);
         cx.ks.propagate_as(|cmd| {
             cmd.arg("PEXPIREAT").arg(key.bytes).number(expires_at_ms).args(conditions.iter())
@@ -358,7 +358,7 @@ fn persist(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let had_expiry = cx.ks.touch(&key).and_then(KeyRef::expires_at_ms).is_some();
     if had_expiry {
         cx.ks.set_expiry(&key, None);
-        cx.ks.changed(&key, NotifyClass::GENERIC, "persist", 1);
+        cx.ks.record(&key, Change::new(KeyEvent::Persist, 1));
     }
     cx.reply.int(i64::from(had_expiry));
     Ok(())

@@ -2,7 +2,7 @@
 
 use smallvec::{SmallVec, smallvec};
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, KeyRef, NotifyClass, Obj};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, KeyRef, Obj};
 
 use super::bless::set_blessed;
 use crate::commands::cost::{copy_steps, offload_if_expensive};
@@ -139,8 +139,8 @@ fn rename_generic(cx: &mut Cx<'_>, args: &Args<'_>, replace: bool) -> Result<boo
     cx.ks.remove_silently(&to);
     cx.ks.move_entry(&from, cx.ks.db, &to);
     links.apply(&mut cx.ks, &from, &to);
-    cx.ks.changed(&from, NotifyClass::GENERIC, "rename_from", 0);
-    cx.ks.changed(&to, NotifyClass::GENERIC, "rename_to", 1);
+    cx.ks.record(&from, Change::new(KeyEvent::RenameFrom, 0));
+    cx.ks.record(&to, Change::new(KeyEvent::RenameTo, 1));
     if let Some(old_kind) = old_kind {
         cx.ks.notify_overwritten(&to, old_kind);
     }
@@ -180,7 +180,7 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let old_kind = target.peek(&to).map(KeyRef::kind);
     target.remove_silently(&to);
     target.insert_entry(&to, entry);
-    target.changed(&to, NotifyClass::GENERIC, "copy_to", 1);
+    target.record(&to, Change::new(KeyEvent::CopyTo, 1));
     if let Some(old_kind) = old_kind {
         target.notify_overwritten(&to, old_kind);
     }
@@ -208,8 +208,8 @@ fn move_key(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn move_to_db(cx: &mut Cx<'_>, key: &Key<'_>, db: u16) {
     cx.ks.move_entry(key, db, key);
-    cx.ks.changed(key, NotifyClass::GENERIC, "move_from", 0);
-    cx.ks.with_db(db).changed(key, NotifyClass::GENERIC, "move_to", 1);
+    cx.ks.record(key, Change::new(KeyEvent::MoveFrom, 0));
+    cx.ks.with_db(db).record(key, Change::new(KeyEvent::MoveTo, 1));
 }
 
 /// `REPLACE` is from Valkey 9.2, so it is propagated as a deletion and a plain `MOVE`.

@@ -11,7 +11,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass, Obj, StrRef};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, Keyspace, Obj, StrRef};
 use tsubame_types::double::parse_double_as;
 use tsubame_types::hash::Hash;
 use tsubame_types::list::{End, List, NodeCopies};
@@ -608,7 +608,7 @@ fn store_result(cx: &mut Cx<'_>, name: &[u8], mut list: List) -> CommandResult {
     if len > 0 {
         list.choose_encoding(node_limit(cx));
         cx.ks.set_obj(&key, Obj::List(list));
-        cx.ks.changed(&key, NotifyClass::LIST, "sortstore", len);
+        cx.ks.record(&key, Change::new(KeyEvent::Sortstore, len));
     } else {
         cx.ks.delete(&key);
     }

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use smallvec::SmallVec;
 use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, Reply};
-use tsubame_storage::keyspace::{NotifyClass, Obj};
+use tsubame_storage::keyspace::{Change, KeyEvent, Obj};
 use tsubame_types::geo::{GeoPoint, SearchArea};
 use tsubame_types::listpack::Value;
 use tsubame_types::zset::{Limits, ScoreBound, Zset};
@@ -264,9 +264,13 @@ pub(super) fn search(cx: &mut Cx<'_>, args: &Args<'_>, form: SearchForm) -> Comm
     let (result, len) = (options.to_zset(&found, unit_m, limits), found.len());
     let destination = cx.ks.key(destination);
     if len > 0 {
-        let event = if form == SearchForm::GeoSearch { "geosearchstore" } else { "georadiusstore" };
+        let event = if form == SearchForm::GeoSearch {
+            KeyEvent::Geosearchstore
+        } else {
+            KeyEvent::Georadiusstore
+        };
         cx.ks.set_obj(&destination, Obj::Zset(result));
-        cx.ks.changed(&destination, NotifyClass::ZSET, event, len);
+        cx.ks.record(&destination, Change::new(event, len));
     } else {
         cx.ks.delete(&destination);
     }

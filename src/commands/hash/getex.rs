@@ -1,7 +1,7 @@
 //! HGETEX: reads hash fields and changes their expiry.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{KeyEvent, NotifyClass};
 use tsubame_types::hash::Hash;
 
 use super::FieldChanges;
@@ -94,9 +94,9 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             Some(_) if is_past => record_past_expiry::<Hash>(cx, changes.count),
             Some(at) => {
                 cx.ks.record_field_expiry(&key, at);
-                "hexpire"
+                KeyEvent::Hexpire
             }
-            None => "hpersist",
+            None => KeyEvent::Hpersist,
         };
         super::notify_changes(cx, &key, (event, subkeys), changes);
         cx.ks.propagate_as(|cmd| {

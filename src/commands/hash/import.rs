@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::ObjType;
+use tsubame_storage::keyspace::{KeyEvent, ObjType};
 use tsubame_types::hash::{Hash, Ttl};
 
 use super::FieldChanges;
@@ -145,7 +145,7 @@ fn set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let subkeys = super::subkeys_of(cx, pairs().map(|[name, _]| name));
     let changes = FieldChanges { count: fieldset.len(), ..FieldChanges::default() };
-    super::notify_changes(cx, &key, ("hset", subkeys), changes);
+    super::notify_changes(cx, &key, (KeyEvent::Hset, subkeys), changes);
     cx.reply.ok();
     Ok(())
 }

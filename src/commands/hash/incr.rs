@@ -1,7 +1,7 @@
 //! HINCRBY and HINCRBYFLOAT.
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::Key;
+use tsubame_storage::keyspace::{Key, KeyEvent};
 use tsubame_types::hash::{Hash, SetOutcome, Ttl};
 use tsubame_types::listpack::Value;
 use tsubame_types::long_double::LongDouble;
@@ -69,10 +69,10 @@ fn hincrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     });
     let (sum, is_stored) = found.unwrap_or(Ok((increment, false)))?;
     if is_stored {
-        let event = ("hincrby", super::subkeys_of(cx, [name]));
+        let event = (KeyEvent::Hincrby, super::subkeys_of(cx, [name]));
         super::notify_changes(cx, &key, event, FieldChanges { count: 1, ..Default::default() });
     } else {
-        store_sum(cx, &key, name, digits.format(sum).as_bytes(), "hincrby")?;
+        store_sum(cx, &key, name, digits.format(sum).as_bytes(), KeyEvent::Hincrby)?;
     }
     cx.reply.int(sum);
     Ok(())
@@ -97,7 +97,7 @@ fn hincrbyfloat(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         .filter(|sum| !sum.is_infinite())
         .ok_or(CommandError::err("increment would produce NaN or Infinity"))?
         .to_text();
-    store_sum(cx, &key, name, new.as_bytes(), "hincrbyfloat")?;
+    store_sum(cx, &key, name, new.as_bytes(), KeyEvent::Hincrbyfloat)?;
     cx.reply.bulk_str(&new);
     Ok(())
 }
@@ -108,7 +108,7 @@ fn store_sum(
     key: &Key<'_>,
     name: &[u8],
     sum: &[u8],
-    event: &'static str,
+    event: KeyEvent,
 ) -> CommandResult {
     let (limits, expiry_cutoff_ms) = (super::limits(cx), cx.ks.expiry_cutoff_ms());
     let hash = cx.ks.write_or_create_no_touch::<Hash>(key)?;
@@ -131,7 +131,7 @@ fn store_sum(
             let cmd = cmd.arg("HSETEX").arg(key.bytes).arg("PXAT").number(at);
             cmd.arg("FIELDS").arg("1").arg(name).arg(sum)
         });
-    } else if changes.was_volatile || event == "hincrbyfloat" {
+    } else if changes.was_volatile || event == KeyEvent::Hincrbyfloat {
         // Propagate the result: a replica may still have an expired field, or round floats
         // differently.
         cx.ks.propagate_as(|cmd| cmd.arg("HSET").arg(key.bytes).arg(name).arg(sum));

@@ -14,7 +14,7 @@ mod setex;
 mod ttl;
 mod write;
 
-use tsubame_storage::keyspace::{FromConfig, Key, NotifyClass, Subkeys};
+use tsubame_storage::keyspace::{FromConfig, Key, KeyEvent, NotifyClass, Subkeys};
 use tsubame_types::hash::{Hash, HashLimits};
 
 pub(super) use self::read::bulk_or_null;
@@ -47,10 +47,10 @@ impl Collection for Hash {
     const IS_IN_VALKEY: bool = true;
     const DELETE_COMMAND: &str = "HDEL";
     const EXPIRE_COMMAND: &str = "HPEXPIREAT";
-    const DELETE_EVENT: &str = "hdel";
-    const EXPIRE_EVENT: &str = "hexpire";
-    const EXPIRED_EVENT: &str = "hexpired";
-    const PERSIST_EVENT: &str = "hpersist";
+    const DELETE_EVENT: KeyEvent = KeyEvent::Hdel;
+    const EXPIRE_EVENT: KeyEvent = KeyEvent::Hexpire;
+    const EXPIRED_EVENT: KeyEvent = KeyEvent::Hexpired;
+    const PERSIST_EVENT: KeyEvent = KeyEvent::Hpersist;
 
     fn error(text: &'static str) -> CommandError {
         CommandError::err(text)

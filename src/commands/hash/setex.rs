@@ -2,7 +2,7 @@
 
 use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::KeyEvent;
 use tsubame_types::hash::{Hash, SetOutcome, Ttl};
 
 use super::FieldChanges;
@@ -132,8 +132,10 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         changes.finish(hash);
         // Fields that did not exist before also count as expired.
         let removal = record_past_expiry::<Hash>(cx, pairs.len() / 2);
-        for event in cx.identity().select(&["hset"][..], &["hset", "hexpire"]) {
-            cx.ks.notify(NotifyClass::HASH, event, &key);
+        for &event in
+            cx.identity().select(&[KeyEvent::Hset][..], &[KeyEvent::Hset, KeyEvent::Hexpire])
+        {
+            cx.ks.notify(&key, event);
             cx.ks.attach_subkeys(&key, event, subkeys.clone());
         }
         super::notify_changes(cx, &key, (removal, subkeys), changes);
@@ -155,7 +157,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let may_delete_key = !deleted.is_empty() && hash.len() <= pairs.len() / 2;
     changes.finish(hash);
-    super::notify_changes(cx, &key, ("hset", subkeys.clone()), changes);
+    super::notify_changes(cx, &key, (KeyEvent::Hset, subkeys.clone()), changes);
     if !deleted.is_empty() {
         // Delete the overwritten expired fields first, or KEEPTTL would keep their expiry on
         // replicas.
@@ -175,8 +177,8 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     if let Some(at) = expires_at_ms {
         cx.ks.record_field_expiry(&key, at);
-        cx.ks.notify(NotifyClass::HASH, "hexpire", &key);
-        cx.ks.attach_subkeys(&key, "hexpire", subkeys);
+        cx.ks.notify(&key, KeyEvent::Hexpire);
+        cx.ks.attach_subkeys(&key, KeyEvent::Hexpire, subkeys);
     }
     cx.reply.int(1);
     Ok(())

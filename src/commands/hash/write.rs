@@ -1,7 +1,7 @@
 //! Commands that set and remove fields: HSET, HMSET, HSETNX, HDEL, HGETDEL.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{KeyEvent, NotifyClass};
 use tsubame_types::hash::{Hash, SetOutcome, Ttl};
 
 use super::FieldChanges;
@@ -134,7 +134,7 @@ fn set_pairs(cx: &mut Cx<'_>, args: &Args<'_>) -> Result<usize, CommandError> {
     }
     changes.finish(hash);
     let subkeys = super::subkeys_of(cx, pairs.iter().step_by(2));
-    super::notify_changes(cx, &key, ("hset", subkeys), changes);
+    super::notify_changes(cx, &key, (KeyEvent::Hset, subkeys), changes);
     Ok(created)
 }
 
@@ -151,7 +151,7 @@ fn hsetnx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     changes.has_expired = stored == SetOutcome::ReplacedExpired;
     changes.finish(hash);
     let subkeys = super::subkeys_of(cx, [name]);
-    super::notify_changes(cx, &key, ("hset", subkeys), changes);
+    super::notify_changes(cx, &key, (KeyEvent::Hset, subkeys), changes);
     if changes.was_volatile {
         // A replica may still have the expired field, which would make HSETNX fail there.
         cx.ks.propagate_as(|cmd| cmd.arg("HSET").args(args.from(1).iter()));
@@ -177,7 +177,7 @@ fn hdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     changes.finish(hash);
     if changes.count > 0 {
         let live = without_expired(hash, &args.from(2), expiry_cutoff_ms);
-        super::notify_changes(cx, &key, ("hdel", subkeys), changes);
+        super::notify_changes(cx, &key, (KeyEvent::Hdel, subkeys), changes);
         if let Some(live) = live {
             cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(live));
         }
@@ -205,7 +205,7 @@ fn hgetdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
-        super::notify_changes(cx, &key, ("hdel", subkeys), changes);
+        super::notify_changes(cx, &key, (KeyEvent::Hdel, subkeys), changes);
         cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(deleted));
     }
     Ok(())

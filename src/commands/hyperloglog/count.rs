@@ -1,7 +1,7 @@
 //! `PFCOUNT`.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::hll;
 use tsubame_types::hll::{Corrupt, Registers};
 
@@ -47,7 +47,7 @@ fn count_one(cx: &mut Cx<'_>, name: &[u8]) -> Result<u64, CommandError> {
         Ok(count)
     };
     let count = cx.without_touch(|cx| modify_hll(cx, &key, count))?.expect("the key was just read");
-    cx.ks.changed(&key, NotifyClass::NONE, "pfcount", 1);
+    cx.ks.record(&key, Change::new(KeyEvent::Pfcount, 1));
     Ok(count)
 }
 

@@ -1,7 +1,7 @@
 //! Debugging commands: `PFDEBUG` and `PFSELFTEST`.
 
 use tsubame_base::protocol::{Args, escape_arg};
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::hll;
 use tsubame_types::hll::{REGISTERS, Registers};
 
@@ -79,7 +79,7 @@ fn to_dense(cx: &mut Cx<'_>, args: &Args<'_>) -> Result<bool, CommandError> {
     let key = cx.ks.key(args.at(2));
     let is_changed = cx.without_touch(|cx| modify_hll(cx, &key, hll::make_dense))?.unwrap_or(false);
     if is_changed {
-        cx.ks.changed(&key, NotifyClass::NONE, "pfdebug", 1);
+        cx.ks.record(&key, Change::new(KeyEvent::Pfdebug, 1));
     }
     Ok(is_changed)
 }

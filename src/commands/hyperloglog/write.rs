@@ -1,7 +1,7 @@
 //! Commands that modify HyperLogLogs: `PFADD` and `PFMERGE`.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::hll;
 use tsubame_types::hll::{Corrupt, Registers};
 
@@ -66,7 +66,7 @@ fn pfadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
     };
     if changes > 0 {
-        cx.ks.changed(&key, NotifyClass::STRING, "pfadd", changes);
+        cx.ks.record(&key, Change::new(KeyEvent::Pfadd, changes));
     }
     cx.reply.int(i64::from(changes > 0));
     Ok(())
@@ -99,7 +99,7 @@ fn pfmerge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.ks.set_raw(&key, value);
     }
     // A merge counts as a bulk add, so the event is `pfadd`.
-    cx.ks.changed(&key, NotifyClass::STRING, "pfadd", 1);
+    cx.ks.record(&key, Change::new(KeyEvent::Pfadd, 1));
     cx.reply.ok();
     Ok(())
 }

@@ -6,10 +6,10 @@ use tsubame_json::{
     BYTES_MAX, Budget, Document, Editor, Error, FloatType, INPUT_DEPTH_MAX, Kind, Location, Number,
     Path, Value,
 };
-use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, Typed};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, KeyRef, Keyspace, Typed};
 
 use super::divergence;
-use super::value::{Json, TYPE};
+use super::value::Json;
 use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
 use crate::commands::{CommandError, CommandResult, Cx, Flags, Stop, int_arg};
 
@@ -91,12 +91,12 @@ pub(super) fn read_for_write(
 }
 
 /// Stores a document and reports the change. An existing key keeps its expiry time.
-pub(super) fn store(cx: &mut Cx<'_>, key: &Key<'_>, document: Document, event: &'static str) {
+pub(super) fn store(cx: &mut Cx<'_>, key: &Key<'_>, document: Document, event: KeyEvent) {
     match cx.ks.write_no_touch::<Json>(key) {
         Ok(Some(json)) => json.document = document,
         Ok(None) | Err(_) => cx.ks.set_obj(key, Json::new(document).into_obj()),
     }
-    cx.ks.changed(key, TYPE.event_class, event, 1);
+    cx.ks.record(key, Change::new(event, 1));
 }
 
 /// Calls `change` for each value of type `kind` that `path` selects in the key of argument 1, and
@@ -127,7 +127,7 @@ pub(super) fn update_each<T>(
         results[at] = Some(change(&mut editor, &locations[at])?);
     }
     if let Some(changed) = editor.finish() {
-        store(cx, &key, changed, cx.spec.name);
+        store(cx, &key, changed, cx.spec.key_event());
     }
     Ok(results)
 }

@@ -2,6 +2,7 @@
 
 use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Document, Kind};
+use tsubame_storage::keyspace::KeyEvent;
 
 use super::access::{PathArg, Results, budgeted, index_arg, parse_json, reply_each, update_each};
 use super::{GROW, KEY, PATH, WRITE};
@@ -11,6 +12,7 @@ const NOT_AN_ARRAY: &str = " or not an array";
 
 static ARRAPPEND: CommandSpec = CommandSpec {
     name: "json.arrappend",
+    event: Some(KeyEvent::JsonArrappend),
     summary: "Appends values to the arrays at a path.",
     arity: Arity::AtLeast(4),
     args: &[KEY, PATH, Arg::string("value").multiple()],
@@ -20,6 +22,7 @@ static ARRAPPEND: CommandSpec = CommandSpec {
 
 static ARRINSERT: CommandSpec = CommandSpec {
     name: "json.arrinsert",
+    event: Some(KeyEvent::JsonArrinsert),
     summary: "Inserts values before an index of the arrays at a path.",
     arity: Arity::AtLeast(5),
     args: &[KEY, PATH, Arg::integer("index"), Arg::string("value").multiple()],
@@ -29,6 +32,7 @@ static ARRINSERT: CommandSpec = CommandSpec {
 
 static ARRPOP: CommandSpec = CommandSpec {
     name: "json.arrpop",
+    event: Some(KeyEvent::JsonArrpop),
     summary: "Removes and returns an element of the arrays at a path, by default the last one.",
     args: &[KEY, Arg::block("path", &[PATH, Arg::integer("index").optional()]).optional()],
     run: budgeted!(arrpop),
@@ -37,6 +41,7 @@ static ARRPOP: CommandSpec = CommandSpec {
 
 static ARRTRIM: CommandSpec = CommandSpec {
     name: "json.arrtrim",
+    event: Some(KeyEvent::JsonArrtrim),
     summary: "Trims the arrays at a path to an inclusive range of indexes.",
     arity: Arity::AtLeast(5),
     args: &[KEY, PATH, Arg::integer("start"), Arg::integer("stop")],

@@ -2,10 +2,11 @@
 
 use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Editor, Location, Number, Value, outermost};
+use tsubame_storage::keyspace::KeyEvent;
 
+use super::WRITE;
 use super::access::{NO_SUCH_KEY, PathArg, budgeted, read_for_write, store};
 use super::divergence::deletion_skips_a_match;
-use super::{TYPE, WRITE};
 use crate::commands::{CommandResult, CommandSpec, Cx};
 
 static DEL: CommandSpec = CommandSpec {
@@ -42,7 +43,7 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult {
     if path.is_root() {
         // The entry then holds the last reference, so the document can be freed lazily.
         drop(document);
-        cx.ks.delete_with_event(&key, TYPE.event_class, DEL.name);
+        cx.ks.delete_with_event(&key, KeyEvent::JsonDel);
         cx.reply.int(1);
         return Ok(());
     }
@@ -60,7 +61,7 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult {
         editor.remove(parent, *first as usize..*first as usize + adjacent.len())?;
     }
     if let Some(changed) = editor.finish() {
-        store(cx, &key, changed, DEL.name);
+        store(cx, &key, changed, KeyEvent::JsonDel);
     }
     cx.reply.len_int(locations.len());
     Ok(())
@@ -81,7 +82,7 @@ fn clear(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult
         }
     }
     if let Some(changed) = editor.finish() {
-        store(cx, &key, changed, CLEAR.name);
+        store(cx, &key, changed, KeyEvent::JsonClear);
     }
     cx.reply.len_int(locations.len());
     Ok(())

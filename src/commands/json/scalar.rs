@@ -4,6 +4,7 @@
 
 use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Document, Error, Kind, Operation};
+use tsubame_storage::keyspace::KeyEvent;
 
 use super::access::{PathArg, budgeted, parse_operand, reply_each, update_each, wrong_value_type};
 use super::divergence::wraps_around;
@@ -16,6 +17,7 @@ const ARITHMETIC: CommandSpec =
 
 static NUMINCRBY: CommandSpec = CommandSpec {
     name: "json.numincrby",
+    event: Some(KeyEvent::JsonNumincrby),
     summary: "Adds a value to the numbers at a path.",
     run: budgeted!(|cx, args, budget| calculate(cx, args, Operation::Add, budget)),
     ..ARITHMETIC
@@ -23,6 +25,7 @@ static NUMINCRBY: CommandSpec = CommandSpec {
 
 static NUMMULTBY: CommandSpec = CommandSpec {
     name: "json.nummultby",
+    event: Some(KeyEvent::JsonNummultby),
     summary: "Multiplies the numbers at a path by a value.",
     run: budgeted!(|cx, args, budget| calculate(cx, args, Operation::Multiply, budget)),
     ..ARITHMETIC
@@ -30,6 +33,7 @@ static NUMMULTBY: CommandSpec = CommandSpec {
 
 static NUMPOWBY: CommandSpec = CommandSpec {
     name: "json.numpowby",
+    event: Some(KeyEvent::JsonNumpowby),
     summary: "Raises the numbers at a path to a power.",
     run: budgeted!(|cx, args, budget| calculate(cx, args, Operation::Power, budget)),
     ..ARITHMETIC
@@ -37,6 +41,7 @@ static NUMPOWBY: CommandSpec = CommandSpec {
 
 static STRAPPEND: CommandSpec = CommandSpec {
     name: "json.strappend",
+    event: Some(KeyEvent::JsonStrappend),
     summary: "Appends a JSON string to the strings at a path.",
     arity: Arity::AtLeast(3),
     args: &[KEY, PATH.optional(), Arg::string("value")],
@@ -46,6 +51,7 @@ static STRAPPEND: CommandSpec = CommandSpec {
 
 static TOGGLE: CommandSpec = CommandSpec {
     name: "json.toggle",
+    event: Some(KeyEvent::JsonToggle),
     summary: "Negates the booleans at a path.",
     since: "2.0.0",
     arity: Arity::AtLeast(3),

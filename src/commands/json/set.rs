@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use tsubame_base::protocol::Args;
 use tsubame_json::{Budget, Document, Editor, FloatType, Kind, outermost};
+use tsubame_storage::keyspace::KeyEvent;
 
 use super::access::{PathArg, budgeted, parse_json, parse_json_rounding, read_for_write, store};
 use super::{GROW, KEY, PATH, divergence};
@@ -15,6 +16,7 @@ const VALUE: Arg = Arg::string("value");
 
 static SET: CommandSpec = CommandSpec {
     name: "json.set",
+    event: Some(KeyEvent::JsonSet),
     summary: "Sets the values at a path. Creates the key if the path is the root.",
     arity: Arity::AtLeast(4),
     args: &[
@@ -44,6 +46,7 @@ static MSET: CommandSpec = CommandSpec {
 
 static MERGE: CommandSpec = CommandSpec {
     name: "json.merge",
+    event: Some(KeyEvent::JsonMerge),
     summary: "Applies a merge patch to the values at a path.",
     since: "2.6.0",
     arity: Arity::AtLeast(4),
@@ -100,7 +103,7 @@ fn mset(cx: &mut Cx<'_>, args: &Args<'_>, budget: &mut Budget) -> CommandResult 
     }
     for name in triples.map(|at| args.at(at)) {
         let key = cx.ks.key(name);
-        store(cx, &key, staged[name].clone(), MSET.name);
+        store(cx, &key, staged[name].clone(), KeyEvent::JsonMset);
     }
     cx.reply.ok();
     Ok(())
@@ -134,7 +137,7 @@ fn set_one(cx: &mut Cx<'_>, args: &Args<'_>, mode: Mode, budget: &mut Budget) ->
     let value = parse_json_rounding(args.at(3), float_type, budget)?;
     match assign(old.as_ref(), PathArg::at(args, 2), value, mode, budget)? {
         Some(new) => {
-            store(cx, &key, new, cx.spec.name);
+            store(cx, &key, new, cx.spec.key_event());
             cx.reply.ok();
         }
         None => cx.reply.null(),

@@ -12,8 +12,8 @@ pub(in crate::commands) use self::pop::{parse_count_option, parse_numkeys};
 pub(in crate::commands) use self::read::index_range;
 use super::{CommandError, CommandSpec, Cx};
 use tsubame_base::protocol::{Args, Reply};
-use tsubame_storage::keyspace::FromConfig;
-use tsubame_storage::keyspace::{Key, NotifyClass};
+use tsubame_storage::keyspace::Key;
+use tsubame_storage::keyspace::{Change, FromConfig, KeyEvent};
 use tsubame_types::list::{End, NodeLimit};
 use tsubame_types::listpack::Value;
 
@@ -52,8 +52,8 @@ fn parse_end(args: &Args<'_>, index: usize) -> Result<End, CommandError> {
 /// Runs the write hook after `count` elements were popped. Deletes the key if `is_empty`.
 fn notify_popped(cx: &mut Cx<'_>, key: &Key<'_>, end: End, count: usize, is_empty: bool) {
     let event = match end {
-        End::Head => "lpop",
-        End::Tail => "rpop",
+        End::Head => KeyEvent::Lpop,
+        End::Tail => KeyEvent::Rpop,
     };
-    cx.ks.elements_removed(key, NotifyClass::LIST, event, count, is_empty);
+    cx.ks.record(key, Change::elements(event, count, is_empty));
 }

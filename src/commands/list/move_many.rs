@@ -1,7 +1,7 @@
 //! LMOVEM and BLMOVEM, from Redis 8.10: move several elements between lists.
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::{BlockedKind, NotifyClass};
+use tsubame_storage::keyspace::{BlockedKind, Change, KeyEvent};
 use tsubame_types::list::{End, List};
 
 use super::move_one::check_destination;
@@ -162,10 +162,10 @@ fn move_elements(
         End::Head => target.push(to, moved.iter().rev().map(Vec::as_slice), limit),
     }
     let event = match to {
-        End::Head => "lpush",
-        End::Tail => "rpush",
+        End::Head => KeyEvent::Lpush,
+        End::Tail => KeyEvent::Rpush,
     };
-    cx.ks.changed(&destination, NotifyClass::LIST, event, 0);
+    cx.ks.record(&destination, Change::new(event, 0));
     notify_popped(cx, &source, from, count, is_empty);
     propagate(cx, (source_name, destination_name), options, &moved, is_same && count == len);
     cx.reply.array(moved.len());

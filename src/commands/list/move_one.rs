@@ -1,7 +1,7 @@
 //! Commands that move an element between lists: LMOVE, RPOPLPUSH.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, NotifyClass, Obj};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, Obj};
 use tsubame_types::list::{End, List};
 use tsubame_types::node_tiering::NodeLoader;
 
@@ -100,10 +100,10 @@ pub(super) fn move_element(
         cx.ks.write_or_create_no_touch::<List>(&destination)?.push(to, [&value[..]], limit);
     }
     let event = match to {
-        End::Head => "lpush",
-        End::Tail => "rpush",
+        End::Head => KeyEvent::Lpush,
+        End::Tail => KeyEvent::Rpush,
     };
-    cx.ks.changed(&destination, NotifyClass::LIST, event, 0);
+    cx.ks.record(&destination, Change::new(event, 0));
     notify_popped(cx, &source, from, 1, is_empty);
     cx.reply.bulk(&value);
     Ok(true)

@@ -1,7 +1,7 @@
 //! Commands that add or replace elements: LPUSH, RPUSH, LPUSHX, RPUSHX, LINSERT, LSET.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{NotifyClass, pending_list_bytes};
+use tsubame_storage::keyspace::{Change, KeyEvent, pending_list_bytes};
 use tsubame_types::list::{End, List};
 
 use super::node_limit;
@@ -147,10 +147,10 @@ fn push(cx: &mut Cx<'_>, args: &Args<'_>, end: End, must_exist: bool) -> Command
     let pending_bytes = pending_list_bytes(key.bytes.len(), list);
     cx.ks.report_pending_bytes(&key, pending_bytes);
     let event = match end {
-        End::Head => "lpush",
-        End::Tail => "rpush",
+        End::Head => KeyEvent::Lpush,
+        End::Tail => KeyEvent::Rpush,
     };
-    cx.ks.changed(&key, NotifyClass::LIST, event, args.len() - 2);
+    cx.ks.record(&key, Change::new(event, args.len() - 2));
     cx.reply.len_int(len);
     Ok(())
 }
@@ -176,7 +176,7 @@ fn linsert(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let len = list.len();
-    cx.ks.changed(&key, NotifyClass::LIST, "linsert", 1);
+    cx.ks.record(&key, Change::new(KeyEvent::Linsert, 1));
     cx.reply.len_int(len);
     Ok(())
 }
@@ -192,7 +192,7 @@ fn lset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if !list.set(index, args.at(3), limit) {
         return Err(CommandError::IndexOutOfRange);
     }
-    cx.ks.changed(&key, NotifyClass::LIST, "lset", 1);
+    cx.ks.record(&key, Change::new(KeyEvent::Lset, 1));
     cx.reply.ok();
     Ok(())
 }

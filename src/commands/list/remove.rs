@@ -1,7 +1,7 @@
 //! Commands that remove elements by value or by index: LREM, LTRIM.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::list::{End, List};
 
 use super::node_limit;
@@ -56,7 +56,7 @@ fn lrem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let removed = list.remove(args.at(3), max, from, limit, loader)?;
     let is_empty = list.is_empty();
     if removed > 0 {
-        cx.ks.elements_removed(&key, NotifyClass::LIST, "lrem", removed, is_empty);
+        cx.ks.record(&key, Change::elements(KeyEvent::Lrem, removed, is_empty));
     }
     cx.reply.len_int(removed);
     Ok(())
@@ -75,7 +75,7 @@ fn ltrim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     offload_if_expensive((old_len - count) / LIST_ITEMS_PER_STEP, cx.can_offload)?;
     list.load_for_trim(start, count, loader)?;
     list.trim(start, count, limit);
-    cx.ks.elements_removed(&key, NotifyClass::LIST, "ltrim", old_len - count, count == 0);
+    cx.ks.record(&key, Change::elements(KeyEvent::Ltrim, old_len - count, count == 0));
     cx.reply.ok();
     Ok(())
 }

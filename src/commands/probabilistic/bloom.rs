@@ -5,7 +5,7 @@ use tsubame_config::Config;
 pub use tsubame_probabilistic::bloom::TYPE;
 use tsubame_probabilistic::bloom::{Bloom, Params, SubFilter};
 use tsubame_probabilistic::{AddError, ChunkError, Filter, Stored};
-use tsubame_storage::keyspace::Key;
+use tsubame_storage::keyspace::{Key, KeyEvent};
 use tsubame_types::double::format_double;
 
 use super::filter::{
@@ -39,6 +39,7 @@ const INFO_FIELDS: &[Arg] = &[
 
 static BF_RESERVE: CommandSpec = CommandSpec {
     name: "bf.reserve",
+    event: Some(KeyEvent::BfReserve),
     summary: "Creates an empty Bloom filter.",
     complexity: "O(1)",
     arity: Arity::AtLeast(4),
@@ -49,6 +50,7 @@ static BF_RESERVE: CommandSpec = CommandSpec {
 
 static BF_ADD: CommandSpec = CommandSpec {
     name: "bf.add",
+    event: Some(KeyEvent::BfAdd),
     summary: "Adds an item to a Bloom filter. Creates the filter if it doesn't exist.",
     complexity: "O(K) where K is the number of hash functions in all sub-filters.",
     arity: Arity::Exactly(3),
@@ -59,6 +61,7 @@ static BF_ADD: CommandSpec = CommandSpec {
 
 static BF_MADD: CommandSpec = CommandSpec {
     name: "bf.madd",
+    event: Some(KeyEvent::BfMadd),
     summary: "Adds items to a Bloom filter. Creates the filter if it doesn't exist.",
     complexity: "O(K) for each item.",
     arity: Arity::AtLeast(3),
@@ -69,6 +72,7 @@ static BF_MADD: CommandSpec = CommandSpec {
 
 static BF_INSERT: CommandSpec = CommandSpec {
     name: "bf.insert",
+    event: Some(KeyEvent::BfInsert),
     summary: "Adds items to a Bloom filter, with options for creating it.",
     complexity: "O(K) for each item.",
     arity: Arity::AtLeast(4),
@@ -143,6 +147,7 @@ static BF_SCANDUMP: CommandSpec = CommandSpec {
 
 static BF_LOADCHUNK: CommandSpec = CommandSpec {
     name: "bf.loadchunk",
+    event: Some(KeyEvent::BfLoadchunk),
     summary: "Restores a chunk of a Bloom filter.",
     complexity: "O(N) where N is the size of the chunk.",
     arity: Arity::Exactly(4),

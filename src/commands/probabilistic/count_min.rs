@@ -6,6 +6,7 @@ use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_probabilistic::Sketch;
 pub use tsubame_probabilistic::count_min::TYPE;
 use tsubame_probabilistic::count_min::{CountMin, Dimensions};
+use tsubame_storage::keyspace::KeyEvent;
 
 use super::memory::{TOO_LARGE, check_allocation};
 use super::work::{WorkLimit, probe_steps, table_probes};
@@ -27,6 +28,7 @@ const NO_KEY: &str = "CMS: key does not exist";
 
 static CMS_INITBYDIM: CommandSpec = CommandSpec {
     name: "cms.initbydim",
+    event: Some(KeyEvent::CmsInitbydim),
     summary: "Creates a count-min sketch with the given dimensions.",
     complexity: "O(1)",
     arity: Arity::Exactly(4),
@@ -37,6 +39,7 @@ static CMS_INITBYDIM: CommandSpec = CommandSpec {
 
 static CMS_INITBYPROB: CommandSpec = CommandSpec {
     name: "cms.initbyprob",
+    event: Some(KeyEvent::CmsInitbyprob),
     summary: "Creates a count-min sketch with the given error bounds.",
     complexity: "O(1)",
     arity: Arity::Exactly(4),
@@ -47,6 +50,7 @@ static CMS_INITBYPROB: CommandSpec = CommandSpec {
 
 static CMS_INCRBY: CommandSpec = CommandSpec {
     name: "cms.incrby",
+    event: Some(KeyEvent::CmsIncrby),
     summary: "Increments the counts of items in a count-min sketch.",
     complexity: "O(D) for each item, where D is the depth.",
     arity: Arity::AtLeast(4),
@@ -67,6 +71,7 @@ static CMS_QUERY: CommandSpec = CommandSpec {
 
 static CMS_MERGE: CommandSpec = CommandSpec {
     name: "cms.merge",
+    event: Some(KeyEvent::CmsMerge),
     summary: "Replaces a count-min sketch by the weighted sum of sketches.",
     complexity: "O(N) where N is the total size of the sources.",
     arity: Arity::AtLeast(4),

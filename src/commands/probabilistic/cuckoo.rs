@@ -7,7 +7,7 @@ use tsubame_config::Config;
 pub use tsubame_probabilistic::cuckoo::TYPE;
 use tsubame_probabilistic::cuckoo::{Cuckoo, Params};
 use tsubame_probabilistic::{Filter, Stored};
-use tsubame_storage::keyspace::Key;
+use tsubame_storage::keyspace::{Key, KeyEvent};
 
 use super::filter::{
     self, CAPACITY, EXPANSION, HEADER_ITERATOR, ITEMS, LOADCHUNK_ARGS, NOCREATE, NOT_FOUND,
@@ -36,6 +36,7 @@ const TOO_SMALL: &str = "Capacity must be at least (BucketSize * 2)";
 
 static CF_RESERVE: CommandSpec = CommandSpec {
     name: "cf.reserve",
+    event: Some(KeyEvent::CfReserve),
     summary: "Creates an empty cuckoo filter.",
     complexity: "O(1)",
     arity: Arity::AtLeast(3),
@@ -52,6 +53,7 @@ static CF_RESERVE: CommandSpec = CommandSpec {
 
 static CF_ADD: CommandSpec = CommandSpec {
     name: "cf.add",
+    event: Some(KeyEvent::CfAdd),
     summary: "Adds an item to a cuckoo filter. Creates the filter if it doesn't exist.",
     complexity: "O(K + I) where K is the number of sub-filters and I is MAXITERATIONS.",
     arity: Arity::Exactly(3),
@@ -62,6 +64,7 @@ static CF_ADD: CommandSpec = CommandSpec {
 
 static CF_ADDNX: CommandSpec = CommandSpec {
     name: "cf.addnx",
+    event: Some(KeyEvent::CfAddnx),
     summary: "Adds an item to a cuckoo filter unless the filter may contain it.",
     complexity: "O(K + I) where K is the number of sub-filters and I is MAXITERATIONS.",
     arity: Arity::Exactly(3),
@@ -72,6 +75,7 @@ static CF_ADDNX: CommandSpec = CommandSpec {
 
 static CF_INSERT: CommandSpec = CommandSpec {
     name: "cf.insert",
+    event: Some(KeyEvent::CfInsert),
     summary: "Adds items to a cuckoo filter, with options for creating it.",
     complexity: "O(K + I) for each item.",
     arity: Arity::AtLeast(4),
@@ -82,6 +86,7 @@ static CF_INSERT: CommandSpec = CommandSpec {
 
 static CF_INSERTNX: CommandSpec = CommandSpec {
     name: "cf.insertnx",
+    event: Some(KeyEvent::CfInsertnx),
     summary: "Adds the items that a cuckoo filter doesn't contain, with options for creating it.",
     complexity: "O(K + I) for each item.",
     arity: Arity::AtLeast(4),
@@ -122,6 +127,7 @@ static CF_COUNT: CommandSpec = CommandSpec {
 
 static CF_DEL: CommandSpec = CommandSpec {
     name: "cf.del",
+    event: Some(KeyEvent::CfDel),
     summary: "Removes one occurrence of an item from a cuckoo filter.",
     complexity: "O(K) where K is the number of sub-filters. O(N) if it compacts the filter.",
     arity: Arity::Exactly(3),
@@ -132,6 +138,7 @@ static CF_DEL: CommandSpec = CommandSpec {
 
 static CF_COMPACT: CommandSpec = CommandSpec {
     name: "cf.compact",
+    event: Some(KeyEvent::CfCompact),
     summary: "Moves the items of a cuckoo filter to its oldest sub-filters.",
     complexity: "O(N) where N is the size of the filter.",
     run: Run::OnShard(compact),
@@ -166,6 +173,7 @@ static CF_SCANDUMP: CommandSpec = CommandSpec {
 
 static CF_LOADCHUNK: CommandSpec = CommandSpec {
     name: "cf.loadchunk",
+    event: Some(KeyEvent::CfLoadchunk),
     summary: "Restores a chunk of a cuckoo filter.",
     complexity: "O(N) where N is the size of the chunk.",
     arity: Arity::Exactly(4),

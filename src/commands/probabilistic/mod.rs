@@ -14,7 +14,7 @@ mod work;
 
 use tsubame_base::protocol::{Args, Reply, parse_i64};
 use tsubame_probabilistic::{Sketch, Stored};
-use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass, Typed};
+use tsubame_storage::keyspace::{Change, Key, Keyspace, Typed};
 
 use super::value_types::Module;
 use super::{Arg, Arity, CommandError, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec};
@@ -102,7 +102,7 @@ fn create<T: Sketch>(cx: &mut Cx<'_>, key: &Key<'_>, sketch: T) {
 
 /// Reports a change. As in Redis, these types have no keyspace events of their own.
 fn changed(cx: &mut Cx<'_>, key: &Key<'_>) {
-    cx.ks.changed(key, NotifyClass::NONE, cx.spec.name, 1);
+    cx.ks.record(key, Change::new(cx.spec.key_event(), 1));
 }
 
 /// Writes an unsigned integer, saturating at the maximum of RESP.

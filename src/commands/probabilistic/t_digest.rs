@@ -4,6 +4,7 @@ use tsubame_base::protocol::{Args, Reply, parse_i64};
 use tsubame_probabilistic::Sketch;
 pub use tsubame_probabilistic::t_digest::TYPE;
 use tsubame_probabilistic::t_digest::{Overflow, TDigest};
+use tsubame_storage::keyspace::KeyEvent;
 use tsubame_types::double::format_double;
 
 use super::memory::{TOO_LARGE, check_allocation};
@@ -32,6 +33,7 @@ const COMPRESSION_MAX: i64 = 1_000_000;
 
 static TDIGEST_CREATE: CommandSpec = CommandSpec {
     name: "tdigest.create",
+    event: Some(KeyEvent::TdigestCreate),
     summary: "Creates an empty t-digest.",
     complexity: "O(1)",
     arity: Arity::AtLeast(2),
@@ -42,6 +44,7 @@ static TDIGEST_CREATE: CommandSpec = CommandSpec {
 
 static TDIGEST_RESET: CommandSpec = CommandSpec {
     name: "tdigest.reset",
+    event: Some(KeyEvent::TdigestReset),
     summary: "Removes all observations from a t-digest.",
     complexity: "O(1)",
     run: Run::OnShard(reset),
@@ -50,6 +53,7 @@ static TDIGEST_RESET: CommandSpec = CommandSpec {
 
 static TDIGEST_ADD: CommandSpec = CommandSpec {
     name: "tdigest.add",
+    event: Some(KeyEvent::TdigestAdd),
     summary: "Adds observations to a t-digest.",
     complexity: "O(C + N log N) where C is the compression and N is the number of values.",
     arity: Arity::AtLeast(3),
@@ -60,6 +64,7 @@ static TDIGEST_ADD: CommandSpec = CommandSpec {
 
 static TDIGEST_MERGE: CommandSpec = CommandSpec {
     name: "tdigest.merge",
+    event: Some(KeyEvent::TdigestMerge),
     summary: "Adds the observations of t-digests to another.",
     complexity: "O(N log N) where N is the total number of centroids.",
     arity: Arity::AtLeast(4),

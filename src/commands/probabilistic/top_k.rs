@@ -4,6 +4,7 @@ use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_probabilistic::count_min::Dimensions;
 pub use tsubame_probabilistic::top_k::TYPE;
 use tsubame_probabilistic::top_k::{Params, TopK};
+use tsubame_storage::keyspace::KeyEvent;
 use tsubame_types::double::format_double;
 
 use super::memory::{TOO_LARGE, check_allocation};
@@ -37,6 +38,7 @@ const ENTRIES_PER_PROBE: usize = 16;
 
 static TOPK_RESERVE: CommandSpec = CommandSpec {
     name: "topk.reserve",
+    event: Some(KeyEvent::TopkReserve),
     summary: "Creates an empty Top-K sketch.",
     complexity: "O(K)",
     arity: Arity::AtLeast(3),
@@ -47,6 +49,7 @@ static TOPK_RESERVE: CommandSpec = CommandSpec {
 
 static TOPK_ADD: CommandSpec = CommandSpec {
     name: "topk.add",
+    event: Some(KeyEvent::TopkAdd),
     summary: "Counts one occurrence of each item in a Top-K sketch.",
     complexity: "O(K + D) for each item, where D is the depth.",
     arity: Arity::AtLeast(3),
@@ -57,6 +60,7 @@ static TOPK_ADD: CommandSpec = CommandSpec {
 
 static TOPK_INCRBY: CommandSpec = CommandSpec {
     name: "topk.incrby",
+    event: Some(KeyEvent::TopkIncrby),
     summary: "Increments the counts of items in a Top-K sketch.",
     complexity: "O(K + D) for each item, where D is the depth.",
     arity: Arity::AtLeast(4),

@@ -15,7 +15,7 @@ use tsubame_search::{Name, Suggestion, Suggestions, Words};
 use tsubame_storage::keyspace::value::{
     CorruptValue, Digest, Extension, ItemReader, ModuleItem, TypeDescriptor, Value,
 };
-use tsubame_storage::keyspace::{Key, NotifyClass, Typed};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, NotifyClass, Typed};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::reply::write_double;
@@ -37,6 +37,7 @@ const TEXT: Arg = Arg::string("string");
 
 static SUGADD: CommandSpec = CommandSpec {
     name: "ft.sugadd",
+    event: Some(KeyEvent::FtSugadd),
     summary: "Adds a string to a suggestion dictionary.",
     complexity: "O(log(N)) where N is the number of strings.",
     arity: Arity::AtLeast(4),
@@ -55,6 +56,7 @@ static SUGADD: CommandSpec = CommandSpec {
 
 static SUGDEL: CommandSpec = CommandSpec {
     name: "ft.sugdel",
+    event: Some(KeyEvent::FtSugdel),
     summary: "Removes a string from a suggestion dictionary.",
     complexity: "O(log(N)) where N is the number of strings.",
     arity: Arity::Exactly(3),
@@ -130,7 +132,7 @@ fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if is_new {
         cx.ks.set_obj(&key, new.into_obj());
     }
-    cx.ks.changed(&key, TYPE.event_class, cx.spec.name, 1);
+    cx.ks.record(&key, Change::new(cx.spec.key_event(), 1));
     Ok(())
 }
 
@@ -140,7 +142,7 @@ fn delete(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (existed, is_empty) =
         stored.map_or((false, false), |it| (it.entries.remove(args.at(2)), it.entries.is_empty()));
     if existed {
-        cx.ks.changed(&key, TYPE.event_class, cx.spec.name, 1);
+        cx.ks.record(&key, Change::new(cx.spec.key_event(), 1));
         if is_empty {
             cx.ks.delete(&key);
         }

@@ -2,7 +2,7 @@
 
 use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, NotifyClass};
+use tsubame_storage::keyspace::{Key, KeyEvent, NotifyClass};
 use tsubame_types::hash::Ttl;
 use tsubame_types::set::Set;
 
@@ -67,7 +67,7 @@ fn remove(cx: &mut Cx<'_>, key: &Key<'_>, names: &Args<'_>) -> Result<bool, Comm
     changes.count = names.iter().filter(|it| set.remove(it)).inspect(|it| subkeys.push(it)).count();
     changes.finish(set);
     if changes.count > 0 {
-        notify_changes(cx, key, ("srem", subkeys), changes);
+        notify_changes(cx, key, (KeyEvent::Srem, subkeys), changes);
         cx.ks.propagate_as(|cmd| cmd.arg("SREM").arg(key.bytes).args(names.iter()));
     }
     Ok(changes.count > 0)
@@ -100,11 +100,16 @@ fn add(cx: &mut Cx<'_>, key: &Key<'_>, names: &Args<'_>, ttl: Ttl) -> Result<boo
     if let Some(at) = expiry {
         Set::record_expiry(cx, key, at);
         if has_added {
-            cx.ks.notify(NotifyClass::SET, "sadd", key);
-            cx.ks.attach_subkeys(key, "sadd", added);
+            cx.ks.notify(key, KeyEvent::Sadd);
+            cx.ks.attach_subkeys(key, KeyEvent::Sadd, added);
         }
     }
-    notify_changes(cx, key, (expiry.map_or("sadd", |_| "sexpire"), changed), changes);
+    notify_changes(
+        cx,
+        key,
+        (expiry.map_or(KeyEvent::Sadd, |_| KeyEvent::Sexpire), changed),
+        changes,
+    );
     cx.ks.propagate_as(|cmd| {
         let cmd = match ttl {
             Ttl::At(at) => cmd.arg("SADDEX").arg(key.bytes).arg("PXAT").number(at),

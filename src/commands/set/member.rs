@@ -1,7 +1,7 @@
 //! Basic set commands: SADD, SREM, SMOVE, SCARD, SISMEMBER, SMISMEMBER and SMEMBERS.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass, ObjType, WrongType};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, Keyspace, ObjType, WrongType};
 use tsubame_types::set::Set;
 
 use crate::commands::cost::offload_if_expensive;
@@ -133,7 +133,7 @@ fn sadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     set.convert_for_size_hint(args.at(2), args.len() - 2, &limits);
     let added = args.from(2).iter().filter(|member| set.add(member, &limits)).count();
     if added > 0 {
-        cx.ks.changed(&key, NotifyClass::SET, "sadd", added);
+        cx.ks.record(&key, Change::new(KeyEvent::Sadd, added));
     }
     cx.reply.len_int(added);
     Ok(())
@@ -166,7 +166,7 @@ fn remove_members(
         ks.clear_field_expiry(key);
     }
     if removed > 0 {
-        ks.elements_removed(key, NotifyClass::SET, "srem", removed, is_empty);
+        ks.record(key, Change::elements(KeyEvent::Srem, removed, is_empty));
     }
     Ok(removed)
 }
@@ -237,7 +237,7 @@ fn smove(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             set.put(member, expiry, &limits);
             cx.ks.record_member_expiry(&target, at);
         }
-        cx.ks.changed(&target, NotifyClass::SET, "sadd", 1);
+        cx.ks.record(&target, Change::new(KeyEvent::Sadd, 1));
     }
     cx.reply.int(1);
     Ok(())

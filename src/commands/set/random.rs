@@ -1,7 +1,7 @@
 //! Commands that pick random members: SPOP and SRANDMEMBER.
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::{Key, NotifyClass};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent};
 use tsubame_types::listpack::Value;
 use tsubame_types::set::Set;
 
@@ -88,7 +88,7 @@ fn spop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             cx.ks.clear_field_expiry(&key);
         }
         if !popped.is_empty() {
-            cx.ks.elements_removed(&key, NotifyClass::SET, "spop", popped.len(), is_empty);
+            cx.ks.record(&key, Change::elements(KeyEvent::Spop, popped.len(), is_empty));
             propagate_removal(cx, &key, &popped);
         }
         return Ok(());
@@ -119,7 +119,7 @@ fn spop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             popped.extend(is_logged.then(|| member.to_vec()));
         }
     }
-    cx.ks.elements_removed(&key, NotifyClass::SET, "spop", pop_count, is_empty);
+    cx.ks.record(&key, Change::elements(KeyEvent::Spop, pop_count, is_empty));
     if popped.is_empty() {
         cx.ks.propagate_as_delete(&key);
     } else {

@@ -1,7 +1,7 @@
 //! Set operations that store their result: SINTERSTORE, SUNIONSTORE and SDIFFSTORE.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{NotifyClass, Obj};
+use tsubame_storage::keyspace::{Change, KeyEvent, Obj};
 use tsubame_types::listpack::{Listpack, Value};
 use tsubame_types::set::{LiveSet, Set, SetLimits};
 
@@ -81,7 +81,7 @@ fn sinterstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     });
     result.try_convert_to_intset(&limits);
     super::expire_sources(cx, &keys.0)?;
-    store_result(cx, args.at(1), result, "sinterstore")
+    store_result(cx, args.at(1), result, KeyEvent::Sinterstore)
 }
 
 fn sunionstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
@@ -90,7 +90,7 @@ fn sunionstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     offload_if_expensive(algebra::union_steps(&operands), cx.can_offload)?;
     let result = algebra::build_union(&operands, &limits);
     super::expire_sources(cx, &keys.0)?;
-    store_result(cx, args.at(1), result, "sunionstore")
+    store_result(cx, args.at(1), result, KeyEvent::Sunionstore)
 }
 
 fn sdiffstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
@@ -104,7 +104,7 @@ fn sdiffstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         true
     });
     super::expire_sources(cx, &keys.0)?;
-    store_result(cx, args.at(1), result, "sdiffstore")
+    store_result(cx, args.at(1), result, KeyEvent::Sdiffstore)
 }
 
 fn volatile_sets<'a>(operands: &[Option<LiveSet<'a>>]) -> Vec<&'a Set> {
@@ -127,11 +127,11 @@ fn add_with_earliest_expiry(
 }
 
 /// Stores the result, replacing any existing value. An empty result deletes the key.
-fn store_result(cx: &mut Cx<'_>, name: &[u8], result: Set, event: &'static str) -> CommandResult {
+fn store_result(cx: &mut Cx<'_>, name: &[u8], result: Set, event: KeyEvent) -> CommandResult {
     let (key, len) = (cx.ks.key(name), result.len());
     if len > 0 {
         cx.ks.set_obj(&key, Obj::Set(result));
-        cx.ks.changed(&key, NotifyClass::SET, event, 1);
+        cx.ks.record(&key, Change::new(event, 1));
     } else {
         cx.ks.delete(&key);
     }

@@ -1,7 +1,7 @@
 //! The commands of Redis 8.12 that set, read and remove the expiry of set members.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, NotifyClass};
+use tsubame_storage::keyspace::{Key, KeyEvent, NotifyClass};
 use tsubame_types::set::{Set, SetLimits};
 
 use crate::commands::element_ttl::{self, Collection};
@@ -122,10 +122,10 @@ impl Collection for Set {
     const IS_IN_VALKEY: bool = false;
     const DELETE_COMMAND: &str = "SREM";
     const EXPIRE_COMMAND: &str = "SPEXPIREAT";
-    const DELETE_EVENT: &str = "srem";
-    const EXPIRE_EVENT: &str = "sexpire";
-    const EXPIRED_EVENT: &str = "sexpired";
-    const PERSIST_EVENT: &str = "spersist";
+    const DELETE_EVENT: KeyEvent = KeyEvent::Srem;
+    const EXPIRE_EVENT: KeyEvent = KeyEvent::Sexpire;
+    const EXPIRED_EVENT: KeyEvent = KeyEvent::Sexpired;
+    const PERSIST_EVENT: KeyEvent = KeyEvent::Spersist;
 
     /// Saves would fail, which stops all writes, including those that remove the TTL.
     fn check_support(cx: &Cx<'_>) -> Result<(), CommandError> {

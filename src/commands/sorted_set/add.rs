@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::double::parse_double_as;
 use tsubame_types::zset::{AddFlags, AddOutcome, Zset};
 
@@ -156,8 +156,8 @@ pub(in crate::commands) fn add_entries(
         }
     }
     if added + updated > 0 {
-        let event = if flags.incr { "zincr" } else { "zadd" };
-        cx.ks.changed(&key, NotifyClass::ZSET, event, added + updated);
+        let event = if flags.incr { KeyEvent::Zincr } else { KeyEvent::Zadd };
+        cx.ks.record(&key, Change::new(event, added + updated));
         if let Some(count) = geo_items_at {
             cx.ks.propagate_as(|cmd| {
                 let cmd = cmd.arg("ZADD").args((1..count).map(|at| args.at(at)));

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use tsubame_base::CompactSort;
 use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::{Key, Keyspace, ObjType};
+use tsubame_storage::keyspace::{Key, KeyEvent, Keyspace, ObjType};
 use tsubame_types::double::{format_double, parse_double_as};
 use tsubame_types::listpack::Value;
 use tsubame_types::set::{LiveSet, Set};
@@ -421,9 +421,9 @@ fn combine(
     };
     if output == Output::Store {
         let event = match operation {
-            Operation::Union => "zunionstore",
-            Operation::Intersection => "zinterstore",
-            Operation::Difference => "zdiffstore",
+            Operation::Union => KeyEvent::Zunionstore,
+            Operation::Intersection => KeyEvent::Zinterstore,
+            Operation::Difference => KeyEvent::Zdiffstore,
         };
         let destination = cx.ks.key(args.at(1));
         store_result(cx, &destination, Zset::from_sorted(&entries, limits), event);

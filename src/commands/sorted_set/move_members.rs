@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::{BlockedKind, Key, KeyRef, Keyspace, NotifyClass};
+use tsubame_storage::keyspace::{BlockedKind, Change, Key, KeyEvent, KeyRef, Keyspace};
 use tsubame_types::double::format_double;
 use tsubame_types::zset::{ScoreBound, Zset};
 
@@ -144,12 +144,12 @@ impl Selection<'_> {
     }
 
     /// Returns the event of the command that removes the same members.
-    fn event(&self) -> &'static str {
+    fn event(&self) -> KeyEvent {
         match self {
-            Self::Min(_) => "zpopmin",
-            Self::Max(_) => "zpopmax",
-            Self::Scores(..) => "zremrangebyscore",
-            Self::Members { .. } => "zrem",
+            Self::Min(_) => KeyEvent::Zpopmin,
+            Self::Max(_) => KeyEvent::Zpopmax,
+            Self::Scores(..) => KeyEvent::Zremrangebyscore,
+            Self::Members { .. } => KeyEvent::Zrem,
         }
     }
 }
@@ -222,8 +222,8 @@ fn move_members(
     let is_empty = set.is_empty();
     let target = cx.ks.write_or_create_no_touch::<Zset>(&destination)?;
     moved.iter().for_each(|(member, score)| _ = target.insert(*score, member, limits));
-    cx.ks.changed(&destination, NotifyClass::ZSET, "zadd", moved.len());
-    cx.ks.elements_removed(&source, NotifyClass::ZSET, selection.event(), moved.len(), is_empty);
+    cx.ks.record(&destination, Change::new(KeyEvent::Zadd, moved.len()));
+    cx.ks.record(&source, Change::elements(selection.event(), moved.len(), is_empty));
     propagate(&mut cx.ks, &source, &destination, &moved);
     cx.reply.array(moved.len());
     for (member, score) in &moved {

@@ -1,7 +1,7 @@
 //! Commands that pop sorted set members: ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants.
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::{BlockedKind, NotifyClass};
+use tsubame_storage::keyspace::{BlockedKind, Change, KeyEvent};
 use tsubame_types::zset::Zset;
 
 use super::{write_entry, write_member, write_score};
@@ -218,10 +218,10 @@ fn pop(
     }
     set.remove_ranks(ranks);
     let (event, name) = match end {
-        End::Min => ("zpopmin", "ZPOPMIN"),
-        End::Max => ("zpopmax", "ZPOPMAX"),
+        End::Min => (KeyEvent::Zpopmin, "ZPOPMIN"),
+        End::Max => (KeyEvent::Zpopmax, "ZPOPMAX"),
     };
-    cx.ks.elements_removed(&key, NotifyClass::ZSET, event, count, count == len);
+    cx.ks.record(&key, Change::elements(event, count, count == len));
     if cx.spec.flags.intersects(Flags::BLOCKING) {
         // Valkey counts two accesses for a blocking pop.
         cx.ks.touch(&key);

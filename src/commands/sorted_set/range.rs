@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::{Key, NotifyClass, Obj};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, Obj};
 use tsubame_types::zset::{LexBound, ScoreBound, Zset};
 
 use super::{limits, parse_lex_range, parse_score_range, write_entry, write_members_header};
@@ -392,22 +392,17 @@ fn zrangestore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         // A negative offset has another meaning when it is replayed.
         cx.ks.propagate_as(|cmd| cmd.arg("DEL").arg(destination.bytes));
     }
-    store_result(cx, &destination, result, "zrangestore");
+    store_result(cx, &destination, result, KeyEvent::Zrangestore);
     Ok(())
 }
 
 /// Stores the result, replacing any existing value, and replies with its size. An empty result
 /// deletes the key.
-pub(super) fn store_result(
-    cx: &mut Cx<'_>,
-    destination: &Key<'_>,
-    result: Zset,
-    event: &'static str,
-) {
+pub(super) fn store_result(cx: &mut Cx<'_>, destination: &Key<'_>, result: Zset, event: KeyEvent) {
     let len = result.len();
     if len > 0 {
         cx.ks.set_obj(destination, Obj::Zset(result));
-        cx.ks.changed(destination, NotifyClass::ZSET, event, 1);
+        cx.ks.record(destination, Change::new(event, 1));
     } else {
         cx.ks.delete(destination);
     }

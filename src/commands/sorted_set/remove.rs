@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::zset::Zset;
 
 use super::range::rank_range;
@@ -76,30 +76,30 @@ static ZREMRANGEBYSCORE: CommandSpec = CommandSpec {
 };
 
 fn zrem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    remove_with(cx, args, "zrem", |set| {
+    remove_with(cx, args, KeyEvent::Zrem, |set| {
         Ok(args.from(2).iter().filter(|member| set.remove(member).is_some()).count())
     })
 }
 
 fn zremrangebyrank(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (start, stop) = (int_arg(args, 2)?, int_arg(args, 3)?);
-    remove_ranks(cx, args, "zremrangebyrank", |set| rank_range(start, stop, set.len()))
+    remove_ranks(cx, args, KeyEvent::Zremrangebyrank, |set| rank_range(start, stop, set.len()))
 }
 
 fn zremrangebyscore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (min, max) = parse_score_range(cx.float_syntax(), args.at(2), args.at(3))?;
-    remove_ranks(cx, args, "zremrangebyscore", |set| set.score_range(min, max))
+    remove_ranks(cx, args, KeyEvent::Zremrangebyscore, |set| set.score_range(min, max))
 }
 
 fn zremrangebylex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (min, max) = parse_lex_range(args.at(2), args.at(3))?;
-    remove_ranks(cx, args, "zremrangebylex", |set| set.lex_range(min, max))
+    remove_ranks(cx, args, KeyEvent::Zremrangebylex, |set| set.lex_range(min, max))
 }
 
 fn remove_ranks(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
-    event: &'static str,
+    event: KeyEvent,
     ranks: impl FnOnce(&Zset) -> Range<usize>,
 ) -> CommandResult {
     let can_offload = cx.can_offload;
@@ -114,7 +114,7 @@ fn remove_ranks(
 fn remove_with(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
-    event: &'static str,
+    event: KeyEvent,
     remove: impl FnOnce(&mut Zset) -> Result<usize, CommandError>,
 ) -> CommandResult {
     let key = cx.ks.key(args.at(1));
@@ -125,7 +125,7 @@ fn remove_with(
     let removed = remove(set)?;
     let is_empty = set.is_empty();
     if removed > 0 {
-        cx.ks.elements_removed(&key, NotifyClass::ZSET, event, removed, is_empty);
+        cx.ks.record(&key, Change::elements(event, removed, is_empty));
     }
     cx.reply.len_int(removed);
     Ok(())

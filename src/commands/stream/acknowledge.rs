@@ -1,7 +1,7 @@
 //! Commands that acknowledge entries: XACK, and XACKDEL from Redis 8.2.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::stream::DeleteOutcome;
 
 use super::delete::{DeleteArgs, IDS, write_deletion};
@@ -52,7 +52,7 @@ fn xack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let ids = parse_ids(&args.from(3))?;
     let acknowledged = ids.iter().filter_map(|id| group.remove_pending(*id)).count();
-    cx.ks.metadata_changed(&key, acknowledged);
+    cx.ks.record(&key, Change::new(KeyEvent::StreamMetadata, acknowledged));
     cx.reply.len_int(acknowledged);
     Ok(())
 }
@@ -89,9 +89,9 @@ fn xackdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         };
         write_deletion(&mut cx.reply, deletion);
     }
-    cx.ks.metadata_changed(&key, acknowledged);
+    cx.ks.record(&key, Change::new(KeyEvent::StreamMetadata, acknowledged));
     if deleted > 0 {
-        cx.ks.changed_without_wake(&key, NotifyClass::STREAM, "xdel", deleted);
+        cx.ks.record(&key, Change::new(KeyEvent::Xdel, deleted));
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{FromConfig, NotifyClass};
+use tsubame_storage::keyspace::{Change, FromConfig, KeyEvent};
 use tsubame_types::listpack;
 use tsubame_types::stream::{Entries, Field, Stream, StreamId, StreamNodeLimits};
 use xxhash_rust::xxh3::Xxh3;
@@ -159,9 +159,9 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             parts.arg(&**name).arg(&*id.to_text())
         });
     }
-    cx.ks.changed(&key, NotifyClass::STREAM, "xadd", 1);
+    cx.ks.record(&key, Change::new(KeyEvent::Xadd, 1));
     if trimmed > 0 {
-        cx.ks.notify(NotifyClass::STREAM, "xtrim", &key);
+        cx.ks.notify(&key, KeyEvent::Xtrim);
     }
     write_id(&mut cx.reply, id);
     Ok(())
@@ -248,8 +248,7 @@ fn xsetid(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         summary.max_deleted_id = max_deleted_id;
     }
     stream.entries.set_metadata(summary);
-    cx.ks.metadata_changed(&key, 1);
-    cx.ks.notify(NotifyClass::STREAM, "xsetid", &key);
+    cx.ks.record(&key, Change::new(KeyEvent::Xsetid, 1));
     cx.reply.ok();
     Ok(())
 }

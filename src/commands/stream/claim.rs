@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use tsubame_base::protocol::{Args, Reply, escape_arg, parse_i64};
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::stream;
 use tsubame_types::stream::{ConsumerId, Entry, PendingEntry, Stream, StreamId, UNOWNED};
 
@@ -245,11 +245,11 @@ fn xclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     GroupPropagator { ks: &mut cx.ks, key: &key, group, consumer }
         .propagate(&changes, is_new, progress);
     if is_new {
-        cx.ks.notify(NotifyClass::STREAM, "xgroup-createconsumer", &key);
+        cx.ks.notify(&key, KeyEvent::XgroupCreateconsumer);
     }
     // Advancing the last ID counts as a change only if no entry changed.
     let change_count = (released + claimed).max(usize::from(progress.0 != progress.1));
-    cx.ks.metadata_changed(&key, change_count + usize::from(is_new));
+    cx.ks.record(&key, Change::new(KeyEvent::StreamMetadata, change_count + usize::from(is_new)));
     Ok(())
 }
 
@@ -349,9 +349,9 @@ fn xautoclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     GroupPropagator { ks: &mut cx.ks, key: &key, group, consumer }
         .propagate(&changes, is_new, progress);
     if is_new {
-        cx.ks.notify(NotifyClass::STREAM, "xgroup-createconsumer", &key);
+        cx.ks.notify(&key, KeyEvent::XgroupCreateconsumer);
     }
-    cx.ks.metadata_changed(&key, change_count);
+    cx.ks.record(&key, Change::new(KeyEvent::StreamMetadata, change_count));
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Commands that delete entries by ID: XDEL, and XDELEX from Redis 8.2.
 
 use tsubame_base::protocol::{Args, Reply, parse_i64};
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::stream::{DeleteOutcome, RefPolicy, Stream};
 
 use super::ids::{Ids, parse_ids};
@@ -109,7 +109,7 @@ fn xdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     stream.entries.load_ids(ids.iter().copied(), loader)?;
     let deleted = ids.iter().filter(|id| stream.entries.remove(**id)).count();
     if deleted > 0 {
-        cx.ks.changed_without_wake(&key, NotifyClass::STREAM, "xdel", deleted);
+        cx.ks.record(&key, Change::new(KeyEvent::Xdel, deleted));
     }
     cx.reply.len_int(deleted);
     Ok(())
@@ -134,9 +134,9 @@ fn xdelex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         dereferenced += usize::from(deletion == DeleteOutcome::RefsRemoved);
         write_deletion(&mut cx.reply, deletion);
     }
-    cx.ks.metadata_changed(&key, dereferenced);
+    cx.ks.record(&key, Change::new(KeyEvent::StreamMetadata, dereferenced));
     if deleted > 0 {
-        cx.ks.changed_without_wake(&key, NotifyClass::STREAM, "xdel", deleted);
+        cx.ks.record(&key, Change::new(KeyEvent::Xdel, deleted));
     }
     Ok(())
 }

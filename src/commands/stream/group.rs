@@ -1,7 +1,7 @@
 //! XGROUP: manages consumer groups and their consumers.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, NotifyClass};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent};
 use tsubame_types::stream;
 use tsubame_types::stream::Stream;
 
@@ -203,11 +203,6 @@ fn require_group<'k>(
     group.ok_or_else(|| no_such_group_error(key.bytes, name))
 }
 
-fn notify_group_change(cx: &mut Cx<'_>, key: &Key<'_>, event: &'static str) {
-    cx.ks.metadata_changed(key, 1);
-    cx.ks.notify(NotifyClass::STREAM, event, key);
-}
-
 fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let options = GroupOptions::parse(args, true)?;
     let (key, name) = (cx.ks.key(args.at(2)), args.at(3));
@@ -226,11 +221,10 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Raw("BUSYGROUP Consumer Group name already exists".to_owned()));
     }
     if is_missing {
-        cx.ks.capture(&key, "xgroup-create");
-        cx.ks.signal_modified(&key);
+        cx.ks.record(&key, Change::new(KeyEvent::Mkstream, 0));
     }
     limit_entries_read(cx, &key, args)?;
-    notify_group_change(cx, &key, "xgroup-create");
+    cx.ks.record(&key, Change::new(KeyEvent::XgroupCreate, 1));
     cx.reply.ok();
     Ok(())
 }
@@ -247,7 +241,7 @@ fn set_id(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     group.last_id = if args.at(4) == b"$" { last_id } else { parse_bound(args.at(4), 0)? };
     group.entries_read = options.entries_read;
     limit_entries_read(cx, &key, args)?;
-    notify_group_change(cx, &key, "xgroup-setid");
+    cx.ks.record(&key, Change::new(KeyEvent::XgroupSetid, 1));
     cx.reply.ok();
     Ok(())
 }
@@ -256,9 +250,7 @@ fn destroy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(2));
     let is_removed = require_stream(cx, &key)?.groups.remove(args.at(3));
     if is_removed {
-        notify_group_change(cx, &key, "xgroup-destroy");
-        // Wake the consumers that are blocked on the group, so that they receive an error.
-        cx.ks.wake_blocked(&key);
+        cx.ks.record(&key, Change::new(KeyEvent::XgroupDestroy, 1));
     }
     cx.reply.int(i64::from(is_removed));
     Ok(())
@@ -268,7 +260,7 @@ fn create_consumer(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, now_ms) = (cx.ks.key(args.at(2)), cx.ks.now_ms);
     let is_new = require_group(cx, &key, args.at(3))?.create_consumer(args.at(4), now_ms).is_some();
     if is_new {
-        notify_group_change(cx, &key, "xgroup-createconsumer");
+        cx.ks.record(&key, Change::new(KeyEvent::XgroupCreateconsumer, 1));
     }
     cx.reply.int(i64::from(is_new));
     Ok(())
@@ -284,7 +276,7 @@ fn delete_consumer(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     )?;
     let pending = consumer.map(|consumer| group.delete_consumer(consumer));
     if pending.is_some() {
-        notify_group_change(cx, &key, "xgroup-delconsumer");
+        cx.ks.record(&key, Change::new(KeyEvent::XgroupDelconsumer, 1));
     }
     cx.reply.len_int(pending.unwrap_or(0));
     Ok(())

@@ -2,6 +2,7 @@
 //! immediately.
 
 use tsubame_base::protocol::{Args, escape_arg, parse_i64};
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::stream::{PendingEntry, Stream, UNOWNED};
 
 use super::ids::parse_ids;
@@ -125,9 +126,8 @@ fn xnack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let propagator =
         GroupPropagator { ks: &mut cx.ks, key: &key, group: args.at(2), consumer: b"" };
     propagator.propagate(&changes, false, progress);
-    cx.ks.metadata_changed(&key, nacked);
     if nacked > 0 {
-        cx.ks.wake_blocked(&key);
+        cx.ks.record(&key, Change::new(KeyEvent::Xnack, nacked));
     }
     cx.reply.len_int(nacked);
     Ok(())

@@ -2,6 +2,7 @@
 //! propagates the idempotent IDs of XADD.
 
 use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::stream::{IdmpLimits, Stream};
 
 use super::ids::parse_id;
@@ -140,7 +141,7 @@ fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if adopted.is_some() {
         propagate_limits(cx, key.bytes, limits);
     }
-    cx.ks.metadata_changed(&key, 1);
+    cx.ks.record(&key, Change::new(KeyEvent::StreamMetadata, 1));
     cx.reply.ok();
     Ok(())
 }
@@ -169,7 +170,7 @@ fn xidmprecord(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         propagate_limits(cx, key.bytes, limits);
         cx.ks.propagate_as(|cmd| cmd.args(args.iter()));
     }
-    cx.ks.metadata_changed(&key, 1);
+    cx.ks.record(&key, Change::new(KeyEvent::StreamMetadata, 1));
     cx.reply.ok();
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, escape_arg, parse_i64};
-use tsubame_storage::keyspace::{BlockedKind, NotifyClass, Typed};
+use tsubame_storage::keyspace::{BlockedKind, Change, KeyEvent, Typed};
 use tsubame_types::node_tiering::NodeLoader;
 use tsubame_types::stream;
 use tsubame_types::stream::{Entries, PendingEntry, ReadOrder, Stream, StreamId};
@@ -593,9 +593,15 @@ fn read_as_group(
         progress,
     );
     if created.is_some() {
-        cx.ks.notify(NotifyClass::STREAM, "xgroup-createconsumer", &key);
+        cx.ks.notify(&key, KeyEvent::XgroupCreateconsumer);
     }
-    cx.ks.metadata_changed(&key, usize::from(created.is_some()) + usize::from(has_more));
+    cx.ks.record(
+        &key,
+        Change::new(
+            KeyEvent::StreamMetadata,
+            usize::from(created.is_some()) + usize::from(has_more),
+        ),
+    );
     Ok((has_more, next_ms))
 }
 

@@ -1,7 +1,7 @@
 //! XTRIM, and the options that it shares with XADD.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::keyspace::{Change, KeyEvent};
 use tsubame_types::stream::{RefPolicy, Stream, TrimOptions, TrimStrategy};
 
 use super::ids::{INVALID_ID, NewId, parse_id};
@@ -235,7 +235,7 @@ fn xtrim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 cmd.args(options.references.as_option_arg())
             });
         }
-        cx.ks.changed_without_wake(&key, NotifyClass::STREAM, "xtrim", deleted as usize);
+        cx.ks.record(&key, Change::new(KeyEvent::Xtrim, deleted as usize));
     }
     cx.reply.int(deleted as i64);
     Ok(())

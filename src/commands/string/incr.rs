@@ -1,7 +1,7 @@
 //! INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT.
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::{Key, NotifyClass, ValueRef};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, ValueRef};
 use tsubame_types::hash::Ttl;
 use tsubame_types::long_double::LongDouble;
 
@@ -115,7 +115,7 @@ fn incr_generic(cx: &mut Cx<'_>, args: &Args<'_>, increment: i64) -> CommandResu
         };
         old.checked_add(increment).ok_or(CommandError::err("increment or decrement would overflow"))
     })?;
-    cx.ks.changed(&key, NotifyClass::STRING, "incrby", 1);
+    cx.ks.record(&key, Change::new(KeyEvent::Incrby, 1));
     cx.reply.int(new);
     Ok(())
 }
@@ -133,7 +133,7 @@ fn incrbyfloat(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         .ok_or(CommandError::err("increment would produce NaN or Infinity"))?
         .to_text();
     set_float(cx, &key, &new);
-    cx.ks.changed(&key, NotifyClass::STRING, "incrbyfloat", 1);
+    cx.ks.record(&key, Change::new(KeyEvent::Incrbyfloat, 1));
     // Propagate the result, because other servers may round differently.
     cx.ks.propagate_as(|cmd| cmd.arg("SET").arg(key.bytes).arg(&new).arg("KEEPTTL"));
     cx.reply.bulk_str(&new);

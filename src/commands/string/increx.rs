@@ -2,7 +2,7 @@
 //! limiting.
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::{Key, KeyRef, NotifyClass, StrRef};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, KeyRef, StrRef};
 use tsubame_types::long_double::LongDouble;
 
 use super::expiry::{self, Expiry};
@@ -199,7 +199,7 @@ fn add_int(
         bounded.checked_sub(old).ok_or(CommandError::err("applied increment would overflow"))?;
     reply(bounded, applied);
     let text = bounded.to_string();
-    store_and_propagate(cx, key, &text, "incrby", expiry, options.keeps_expiry, |cx| {
+    store_and_propagate(cx, key, &text, KeyEvent::Incrby, expiry, options.keeps_expiry, |cx| {
         cx.ks.without_touch(|ks| ks.set_int(key, bounded));
     });
     Ok(())
@@ -258,9 +258,17 @@ fn add_float(
     }
     let text = new.to_text();
     reply(&text, applied);
-    store_and_propagate(cx, key, &text, "incrbyfloat", expiry, options.keeps_expiry, |cx| {
-        set_float(cx, key, &text);
-    });
+    store_and_propagate(
+        cx,
+        key,
+        &text,
+        KeyEvent::Incrbyfloat,
+        expiry,
+        options.keeps_expiry,
+        |cx| {
+            set_float(cx, key, &text);
+        },
+    );
     Ok(())
 }
 
@@ -269,7 +277,7 @@ fn store_and_propagate(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
     text: &str,
-    event: &'static str,
+    event: KeyEvent,
     expiry: Expiry,
     keeps_expiry: bool,
     set: impl FnOnce(&mut Cx<'_>),
@@ -287,14 +295,14 @@ fn store_and_propagate(
     }
     set(cx);
     let new_expiry = match expiry {
-        Expiry::At(at) => Some((Some(at), "expire")),
-        Expiry::Persist => Some((None, "persist")),
+        Expiry::At(at) => Some((Some(at), KeyEvent::Expire)),
+        Expiry::Persist => Some((None, KeyEvent::Persist)),
         _ => None,
     };
     new_expiry.iter().for_each(|(expiry, _)| cx.ks.set_expiry(key, *expiry));
-    cx.ks.changed(key, NotifyClass::STRING, event, 1);
+    cx.ks.record(key, Change::new(event, 1));
     if let Some((_, event)) = new_expiry {
-        cx.ks.notify(NotifyClass::GENERIC, event, key);
+        cx.ks.notify(key, event);
     }
     cx.ks.propagate_as(|cmd| {
         let cmd = cmd.arg("SET").arg(key.bytes).arg(text);

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{KeyRef, NotifyClass, ObjType, StrRef};
+use tsubame_storage::keyspace::{Change, KeyEvent, KeyRef, ObjType, StrRef};
 
 use super::expiry::{self, Expiry};
 use crate::commands::{
@@ -179,12 +179,12 @@ fn getex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Expiry::At(at) if cx.ks.is_already_expired(at) => cx.ks.delete_for_past_expiry(&key),
         Expiry::At(at) => {
             cx.ks.set_expiry(&key, Some(at));
-            cx.ks.changed(&key, NotifyClass::GENERIC, "expire", 1);
+            cx.ks.record(&key, Change::new(KeyEvent::Expire, 1));
             cx.ks.propagate_as(|cmd| cmd.arg("PEXPIREAT").arg(key.bytes).number(at));
         }
         Expiry::Persist if cx.ks.peek(&key).and_then(KeyRef::expires_at_ms).is_some() => {
             cx.ks.set_expiry(&key, None);
-            cx.ks.changed(&key, NotifyClass::GENERIC, "persist", 1);
+            cx.ks.record(&key, Change::new(KeyEvent::Persist, 1));
             cx.ks.propagate_as(|cmd| cmd.arg("PERSIST").arg(key.bytes));
         }
         Expiry::Persist | Expiry::Unspecified | Expiry::Keep | Expiry::Unparsed { .. } => {}

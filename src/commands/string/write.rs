@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::{Key, NotifyClass, StrRef};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, StrRef};
 use tsubame_types::hash::Ttl;
 
 use super::condition::Condition;
@@ -378,9 +378,9 @@ fn store_even_if_expired(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expiry: E
         _ => Ttl::Clear,
     };
     cx.ks.set_string(key, value, ttl);
-    cx.ks.changed(key, NotifyClass::STRING, "set", 1);
+    cx.ks.record(key, Change::new(KeyEvent::Set, 1));
     if let Expiry::At(_) = expiry {
-        cx.ks.notify(NotifyClass::GENERIC, "expire", key);
+        cx.ks.notify(key, KeyEvent::Expire);
     }
 }
 
@@ -498,8 +498,8 @@ fn msetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 // Only in this command does Redis send `expire` before `set`.
                 Expiry::At(at) if identity.is_redis() => {
                     cx.ks.set_string(&key, value, Ttl::At(at));
-                    cx.ks.notify(NotifyClass::GENERIC, "expire", &key);
-                    cx.ks.changed(&key, NotifyClass::STRING, "set", 1);
+                    cx.ks.notify(&key, KeyEvent::Expire);
+                    cx.ks.record(&key, Change::new(KeyEvent::Set, 1));
                 }
                 _ => store_even_if_expired(cx, &key, value, expiry),
             }
@@ -539,7 +539,7 @@ fn append(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             old_len + tail.len()
         }
     };
-    cx.ks.changed(&key, NotifyClass::STRING, "append", 1);
+    cx.ks.record(&key, Change::new(KeyEvent::Append, 1));
     cx.reply.len_int(len);
     Ok(())
 }
@@ -560,7 +560,7 @@ fn setrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.ks.set_string(&key, b"", Ttl::Clear);
     }
     cx.ks.write_string_at(&key, offset, patch);
-    cx.ks.changed(&key, NotifyClass::STRING, "setrange", 1);
+    cx.ks.record(&key, Change::new(KeyEvent::Setrange, 1));
     cx.reply.len_int((offset + patch.len()).max(old_len.unwrap_or(0)));
     Ok(())
 }

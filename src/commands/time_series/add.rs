@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use tsubame_base::CompactSort;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, Keyspace, NotifyClass};
-use tsubame_timeseries::{Added, DuplicatePolicy, Sample, Series, TYPE};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, Keyspace};
+use tsubame_timeseries::{Added, DuplicatePolicy, Sample, Series};
 
 use super::defaults::{create_implicitly, default_settings, replayed_policy};
 use super::links::{self, Name};
@@ -81,6 +81,7 @@ const INCREMENT_COMMAND: CommandSpec = CommandSpec {
 
 static TS_INCRBY: CommandSpec = CommandSpec {
     name: "ts.incrby",
+    event: Some(KeyEvent::TsIncrby),
     summary: "Adds a sample whose value is that of the last sample plus a number.",
     run: Run::Extending(|cx, args| increment(cx, args, 1.0)),
     ..INCREMENT_COMMAND
@@ -88,6 +89,7 @@ static TS_INCRBY: CommandSpec = CommandSpec {
 
 static TS_DECRBY: CommandSpec = CommandSpec {
     name: "ts.decrby",
+    event: Some(KeyEvent::TsDecrby),
     summary: "Adds a sample whose value is that of the last sample minus a number.",
     run: Run::Extending(|cx, args| increment(cx, args, -1.0)),
     ..INCREMENT_COMMAND
@@ -127,7 +129,7 @@ fn add(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         create(cx, &key, &options)?;
         is_new = true;
     }
-    let added = add_sample(&mut cx.ks, &key, sample, policy, (TYPE.event_class, "ts.add"))?;
+    let added = add_sample(&mut cx.ks, &key, sample, policy, KeyEvent::TsAdd)?;
     if added == Added::Stored && (args.at(2) == b"*" || is_new) {
         cx.ks.propagate_as(|command| {
             let command = command.args(args.first(2).iter()).number(sample.timestamp);
@@ -209,12 +211,12 @@ impl<'a> LateSamples<'a> {
         let series = links::as_series(ks.peek_shared(&key));
         if policy.is_some() || !series.is_some_and(|series| series.is_late(sample)) {
             self.finish(ks);
-            return add_sample(ks, &key, sample, policy, (TYPE.event_class, "ts.add"));
+            return add_sample(ks, &key, sample, policy, KeyEvent::TsAdd);
         }
         let added = existing_mut(ks, &key)?.add_late(sample).map_err(error)?;
         if added == Added::Stored {
             self.0.entry(key.bytes).or_default().push(sample.timestamp);
-            ks.changed(&key, TYPE.event_class, "ts.add", 1);
+            ks.record(&key, Change::new(KeyEvent::TsAdd, 1));
         }
         Ok(added)
     }
@@ -224,7 +226,7 @@ impl<'a> LateSamples<'a> {
             let (key, mut compactions) = (Key::new(name), Vec::new());
             let series = existing_mut(ks, &key).expect("the command has just changed the series");
             series.recompute(&timestamps, &mut compactions);
-            links::apply(ks, &key, &mut compactions, Some("ts.add:dest"));
+            links::apply(ks, &key, &mut compactions, KeyEvent::TsAddDest);
         }
     }
 }
@@ -264,7 +266,7 @@ fn increment(cx: &mut Cx<'_>, args: &Args<'_>, sign: f64) -> CommandResult {
     }
     let sample = Sample { timestamp, value: last.value + sign * amount };
     chunks::load_for_add(cx, [(&key, sample)].into_iter())?;
-    let event = (NotifyClass::GENERIC, cx.spec.name);
+    let event = cx.spec.key_event();
     let added = add_sample(&mut cx.ks, &key, sample, Some(DuplicatePolicy::Last), event)?;
     if added == Added::Stored {
         // The first `TIMESTAMP` takes effect.
@@ -315,8 +317,8 @@ fn del(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         existing_mut(&mut cx.ks, &key).map(|series| series.delete(range, &mut compactions))
     })?;
     if count > 0 {
-        links::apply(&mut cx.ks, &key, &mut compactions, None);
-        cx.ks.changed_without_wake(&key, TYPE.event_class, "ts.del", 1);
+        links::apply(&mut cx.ks, &key, &mut compactions, KeyEvent::TsDelDest);
+        cx.ks.record(&key, Change::new(KeyEvent::TsDel, 1));
     }
     cx.reply.int(count as i64);
     Ok(())
@@ -354,13 +356,13 @@ fn add_sample(
     key: &Key<'_>,
     sample: Sample,
     policy: Option<DuplicatePolicy>,
-    (class, event): (NotifyClass, &'static str),
+    event: KeyEvent,
 ) -> Result<Added, CommandError> {
     let mut compactions = Vec::new();
     let added = existing_mut(ks, key)?.add(sample, policy, &mut compactions).map_err(error)?;
     if added == Added::Stored {
-        links::apply(ks, key, &mut compactions, Some("ts.add:dest"));
-        ks.changed(key, class, event, 1);
+        links::apply(ks, key, &mut compactions, KeyEvent::TsAddDest);
+        ks.record(key, Change::new(event, 1));
     }
     Ok(added)
 }

@@ -1,8 +1,8 @@
 //! Commands that configure a series: TS.CREATE, TS.ALTER.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::Typed;
-use tsubame_timeseries::{Series, Settings, TYPE};
+use tsubame_storage::keyspace::{Change, KeyEvent, Typed};
+use tsubame_timeseries::{Series, Settings};
 
 use super::defaults::{default_settings, with_settings};
 use super::options::{
@@ -37,7 +37,7 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(error("key already exists"));
     }
     cx.ks.set_obj(&key, Series::new(settings.clone()).into_obj());
-    cx.ks.changed(&key, TYPE.event_class, "ts.create", 1);
+    cx.ks.record(&key, Change::new(KeyEvent::TsCreate, 1));
     cx.ks.propagate_as(|command| {
         with_settings(command.args(args.first(2).iter()), &settings).args(options.iter())
     });
@@ -54,7 +54,7 @@ fn alter(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let loader = &mut cx.node_loader();
     existing(cx.ks.peek(&key))?.load_for_retention(loader)?;
     existing_mut(&mut cx.ks, &key)?.set_settings(new);
-    cx.ks.changed(&key, TYPE.event_class, "ts.alter", 1);
+    cx.ks.record(&key, Change::new(KeyEvent::TsAlter, 1));
     cx.reply.ok();
     Ok(())
 }

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use tsubame_storage::keyspace::{Key, KeyRef, Keyspace};
-use tsubame_timeseries::{Compaction, Links, Sample, Series, TYPE};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, KeyRef, Keyspace};
+use tsubame_timeseries::{Compaction, Links, Sample, Series};
 use tsubame_types::node_tiering::{NodeError, NodeLoader};
 
 use super::chunks::may_be_cold;
@@ -121,7 +121,7 @@ pub(super) fn apply(
     ks: &mut Keyspace<'_>,
     source: &Key<'_>,
     compactions: &mut Vec<Compaction>,
-    event: Option<&'static str>,
+    event: KeyEvent,
 ) {
     for Compaction { destination, write } in compactions.drain(..) {
         let key = Key::new(&destination);
@@ -133,13 +133,8 @@ pub(super) fn apply(
                 series
                     .restore_links(Links { source: Some(source.bytes.into()), rules: Vec::new() });
             }
-            match (series.apply(write), event) {
-                (true, Some(event)) => ks.changed(&key, TYPE.event_class, event, 0),
-                (true, None) => {
-                    ks.capture(&key, "ts.del");
-                    ks.signal_modified(&key);
-                }
-                (false, _) => {}
+            if series.apply(write) {
+                ks.record(&key, Change::new(event, 0));
             }
         }
     }
@@ -173,7 +168,7 @@ impl RenamedLinks {
         }
         for rule in &links.rules {
             change(ks, &rule.destination, |links| links.source = Some(to.bytes.into()));
-            ks.capture(&Key::new(&rule.destination), "ts.alter");
+            ks.record(&Key::new(&rule.destination), Change::new(KeyEvent::TsLinkRenamed, 0));
         }
         if let Some(source) = &links.source {
             change(ks, source, |links| {
@@ -181,7 +176,7 @@ impl RenamedLinks {
                 let rules = links.rules.iter_mut().filter(|rule| *rule.destination == *from.bytes);
                 rules.for_each(|rule| rule.destination = to.bytes.into());
             });
-            ks.capture(&Key::new(source), "ts.alter");
+            ks.record(&Key::new(source), Change::new(KeyEvent::TsLinkRenamed, 0));
         }
         if let Ok(Some(series)) = ks.write_no_touch::<Series>(to) {
             series.restore_links(links);
@@ -194,7 +189,7 @@ pub(super) fn change(ks: &mut Keyspace<'_>, name: &[u8], change: impl FnOnce(&mu
     let key = Key::new(name);
     if let Ok(Some(series)) = ks.write_no_touch::<Series>(&key) {
         series.change_links(change);
-        ks.signal_modified(&key);
+        ks.record(&key, Change::new(KeyEvent::TsLinkChanged, 0));
     }
 }
 

@@ -1,7 +1,8 @@
 //! Commands for compaction rules: TS.CREATERULE, TS.DELETERULE.
 
 use tsubame_base::protocol::Args;
-use tsubame_timeseries::{Buckets, Links, Rule, TYPE};
+use tsubame_storage::keyspace::{Change, KeyEvent};
+use tsubame_timeseries::{Buckets, Links, Rule};
 
 use super::options::unsigned;
 use super::query_args::parse_aggregators;
@@ -74,8 +75,8 @@ fn create_rule(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let destination_links = Links { source: Some(source.bytes.into()), rules: Vec::new() };
     links::change(&mut cx.ks, source.bytes, |links| *links = source_links);
     links::change(&mut cx.ks, destination.bytes, |links| *links = destination_links);
-    cx.ks.changed_without_wake(&source, TYPE.event_class, "ts.createrule:src", 1);
-    cx.ks.changed_without_wake(&destination, TYPE.event_class, "ts.createrule:dest", 0);
+    cx.ks.record(&source, Change::new(KeyEvent::TsCreateruleSrc, 1));
+    cx.ks.record(&destination, Change::new(KeyEvent::TsCreateruleDest, 0));
     cx.reply.ok();
     Ok(())
 }
@@ -89,8 +90,8 @@ fn delete_rule(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     links::load_for_change(cx, [source.bytes, destination.bytes])?;
     links::change(&mut cx.ks, source.bytes, |links| *links = source_links);
     links::change(&mut cx.ks, destination.bytes, |links| links.source = None);
-    cx.ks.changed_without_wake(&source, TYPE.event_class, "ts.deleterule:src", 1);
-    cx.ks.changed_without_wake(&destination, TYPE.event_class, "ts.deleterule:dest", 0);
+    cx.ks.record(&source, Change::new(KeyEvent::TsDeleteruleSrc, 1));
+    cx.ks.record(&destination, Change::new(KeyEvent::TsDeleteruleDest, 0));
     cx.reply.ok();
     Ok(())
 }

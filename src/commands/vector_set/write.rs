@@ -1,14 +1,14 @@
 //! Commands that change a set: VADD, VREM and VSETATTR.
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Key, Typed};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, Typed};
 use tsubame_vectorset::{M_RANGE, Projection, Quantization, Settings, VectorSet};
 
 use super::args::{
     FP32, INVALID_VECTOR, VALUES, check_finite, check_projection_input, dimension_mismatch,
     parse_ef, parse_vector, parse_within, projection_steps,
 };
-use super::{ELEMENT, KEY, READ, StoredSet, TYPE};
+use super::{ELEMENT, KEY, READ, StoredSet};
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, KeyFlags, KeySpec, Run,
@@ -25,6 +25,7 @@ const WRITE: CommandSpec = CommandSpec {
 
 static VADD: CommandSpec = CommandSpec {
     name: "vadd",
+    event: Some(KeyEvent::Vadd),
     summary: "Adds an element to a vector set, or replaces its vector. Creates the key if needed.",
     arity: Arity::AtLeast(5),
     flags: WRITE.flags.union(Flags::DENYOOM),
@@ -53,6 +54,7 @@ static VADD: CommandSpec = CommandSpec {
 
 static VREM: CommandSpec = CommandSpec {
     name: "vrem",
+    event: Some(KeyEvent::Vrem),
     summary: "Removes an element from a vector set. Deletes the key if no elements remain.",
     run: Run::OnShard(vrem),
     ..WRITE
@@ -60,6 +62,7 @@ static VREM: CommandSpec = CommandSpec {
 
 static VSETATTR: CommandSpec = CommandSpec {
     name: "vsetattr",
+    event: Some(KeyEvent::Vsetattr),
     summary: "Sets or removes the JSON attribute of an element of a vector set.",
     arity: Arity::Exactly(4),
     flags: WRITE.flags.union(Flags::DENYOOM).union(Flags::FAST),
@@ -110,7 +113,7 @@ fn vrem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     offload_if_expensive(set.remove_steps(), cx.can_offload)?;
     let is_removed = set.remove(args.at(2));
     if set.is_empty() {
-        cx.ks.delete_with_event(&key, TYPE.event_class, cx.spec.name);
+        cx.ks.delete_with_event(&key, cx.spec.key_event());
     } else if is_removed {
         report_change(cx, &key);
     }
@@ -130,7 +133,7 @@ fn vsetattr(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn report_change(cx: &mut Cx<'_>, key: &Key<'_>) {
-    cx.ks.changed(key, TYPE.event_class, cx.spec.name, 1);
+    cx.ks.record(key, Change::new(cx.spec.key_event(), 1));
 }
 
 impl<'a> Addition<'a> {

@@ -5,7 +5,7 @@ use bitflags::bitflags;
 use smallvec::SmallVec;
 use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
-use tsubame_config::{Config, ProtectedAction};
+use tsubame_config::{Config, KeyEvent, ProtectedAction};
 use tsubame_scripting::{Callee, ScriptFlags, Scripting};
 
 use super::cx::{CommandResult, Cx};
@@ -652,6 +652,8 @@ pub struct CommandSpec {
     pub is_secret: Option<fn(&Args<'_>, usize) -> bool>,
     /// Replaces `run` if the cluster shares the users, functions or settings that a call changes.
     pub shared: Option<SharedEdit>,
+    /// What the command reports to the write hook, if it shares that code with other commands.
+    pub event: Option<KeyEvent>,
     pub run: Run,
 }
 
@@ -697,8 +699,16 @@ impl CommandSpec {
         while_busy: WhileBusy::Default,
         is_secret: None,
         shared: None,
+        event: None,
         run: Run::Container,
     };
+
+    /// # Panics
+    /// If the command declares no `event`.
+    #[inline]
+    pub fn key_event(&self) -> KeyEvent {
+        self.event.expect("the command declares its event")
+    }
 
     /// Returns `true` if the command accepts this number of arguments.
     #[inline]

@@ -1,9 +1,10 @@
 //! Turns changes into the records of change feeds. See `docs/internals/change-feeds.md`.
 
-use tsubame_config::ChangeFeed;
+use tsubame_config::{ChangeFeed, KeyEvent};
 use tsubame_types::blob::Field;
 use tsubame_types::hash::Hash;
 
+use super::changes::{Change, Removed};
 use super::entry::Entry;
 use super::key::Key;
 use super::obj::{Obj, ObjType};
@@ -19,7 +20,7 @@ const OTHER_FIELDS_BYTES: usize = 256;
 
 /// What a record says about its key, besides the name.
 #[derive(Clone, Copy)]
-pub(super) enum Contents<'a> {
+enum Contents<'a> {
     /// The entry that the key has now, if any.
     Current,
     Removed(&'a Entry),
@@ -28,11 +29,28 @@ pub(super) enum Contents<'a> {
 }
 
 impl Keyspace<'_> {
-    /// Reports a change to the feeds that cover it, with the current value of the key. The write
-    /// hook does this, so call it only for a change that has no keyspace event.
-    #[inline(always)]
-    pub fn capture(&mut self, key: &Key<'_>, event: &'static str) {
-        self.capture_with(key, event, Contents::Current);
+    /// Reports a change to the feeds that cover it. This is a part of the write hook.
+    #[inline(never)]
+    pub(super) fn capture(&mut self, key: &Key<'_>, change: Change<'_>) {
+        use KeyEvent::{Del, Evicted, Expired, Hdel, Hexpired};
+        match (change.event, change.removed) {
+            (event, Removed::Key(entry)) => {
+                let event = match event {
+                    Expired | Evicted => event,
+                    _ if entry.expires_at_ms().is_some_and(|at| at <= self.now_ms) => Expired,
+                    _ => Del,
+                };
+                self.capture_for_feeds(key, event, Contents::Removed(entry));
+            }
+            // In a feed, `hexpired` has the removed fields. Expiry has captured them, but a command has
+            // already freed them.
+            (Hexpired, Removed::ExpiredElements { .. }) => {}
+            (Hexpired, _) => self.capture_for_feeds(key, Hdel, Contents::Current),
+            (event, _) => self.capture_for_feeds(key, event, Contents::Current),
+        }
+        if change.empties_key() {
+            self.capture_for_feeds(key, Del, Contents::Current);
+        }
     }
 
     /// Appends a marker, such as `flush`, to the feeds that `is_affected` accepts.
@@ -59,13 +77,6 @@ impl Keyspace<'_> {
             self.push_record((stream.db, &stream.key), None, "gap", |_, record| {
                 record.field("reason", reason.as_bytes())
             });
-        }
-    }
-
-    #[inline(always)]
-    pub(super) fn capture_with(&mut self, key: &Key<'_>, event: &'static str, what: Contents<'_>) {
-        if self.store.config.change_feed.may_cover(key.bytes) {
-            self.capture_for_feeds(key, event, what);
         }
     }
 
@@ -103,7 +114,7 @@ impl Keyspace<'_> {
     pub(super) fn must_load_for_expiry(&self, db: u16, key: &Key<'_>, entry: &Entry) -> bool {
         let feeds = &self.store.config.change_feed;
         let reports = |feed: &ChangeFeed| {
-            feed.covers(db, key.bytes) && feed.selects("expired") && self.is_capturing(feed)
+            feed.covers(db, key.bytes) && feed.selects(KeyEvent::Expired) && self.is_capturing(feed)
         };
         entry.is_stub()
             && feeds.may_cover(key.bytes)
@@ -139,13 +150,12 @@ impl Keyspace<'_> {
             };
             let part;
             (part, fields) = fields.split_at(fields.iter().take_while(fits).count().max(1));
-            self.capture_for_feeds(key, "hexpired", Contents::Fields(part, expiry));
+            self.capture_for_feeds(key, KeyEvent::Hexpired, Contents::Fields(part, expiry));
         }
     }
 
     #[inline(never)]
-    fn capture_for_feeds(&mut self, key: &Key<'_>, event: &'static str, what: Contents<'_>) {
-        debug_assert!(ChangeFeed::is_event(event), "a feed cannot select the event '{event}'");
+    fn capture_for_feeds(&mut self, key: &Key<'_>, event: KeyEvent, what: Contents<'_>) {
         // The new owner of a slot has the same keys, and reports their expiry.
         if self.store.pending_deletion.contains(key.slot) {
             return;
@@ -161,7 +171,7 @@ impl Keyspace<'_> {
                 self.push_record(
                     (feed.db, feed.stream.as_bytes()),
                     Some(key.slot),
-                    event,
+                    event.name(),
                     |ks, record| {
                         record.field("key", key.bytes);
                         ks.write_contents(record, (feed, key), what);
@@ -217,7 +227,7 @@ impl Keyspace<'_> {
                 entry.map_or(Ok(()), |entry| write_entry(record, &entry, 0))
             }
             // Such a feed has had a record of their own for the fields that expired first.
-            Contents::Removed(entry) if feed.selects("hexpired") => {
+            Contents::Removed(entry) if feed.selects(KeyEvent::Hexpired) => {
                 write_entry(record, entry, self.field_cutoff_ms(entry))
             }
             Contents::Removed(entry) => write_entry(record, entry, 0),

@@ -1,6 +1,7 @@
 //! The write hook: triggers all consequences of modifying, expiring or deleting a key.
 //!
-//! Commands, expiry and eviction report each change once. The hook then:
+//! Commands, expiry and eviction report each change once, to [`Keyspace::record`]. As far as its
+//! [`KeyEvent`] says so, the hook then:
 //!
 //! * adds changes made by commands to `rdb_changes_since_last_save`;
 //! * marks the running command for propagation, verbatim unless the handler rewrites it;
@@ -14,14 +15,95 @@
 //!
 //! Flushing and swapping whole databases is handled in `flush.rs`.
 
-use super::capture::Contents;
-use super::events::{Event, NotifyClass, Subkeys};
+use tsubame_config::{KeyEvent, NotifyClass};
+
+use super::entry::Entry;
+use super::events::{Event, Subkeys};
 use super::key::Key;
 use super::obj::ObjType;
 use super::view::{Keyspace, ReadyKey};
 use crate::oplog::{ChangeScope, CommandBuilder};
 
+/// A change to a key, for [`Keyspace::record`].
+#[derive(Debug, Clone, Copy)]
+pub struct Change<'a> {
+    pub(super) event: KeyEvent,
+    pub(super) count: usize,
+    pub(super) removed: Removed<'a>,
+}
+
+/// What a change has taken away. If it leaves a collection empty, the hook deletes the key.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Removed<'a> {
+    Nothing,
+    Elements {
+        is_empty: bool,
+    },
+    ExpiredElements {
+        is_empty: bool,
+    },
+    /// The entry has left its table already.
+    Key(&'a Entry),
+}
+
+impl<'a> Change<'a> {
+    /// `count` is added to the dirty counter. It is 0 if the change is counted with another key.
+    #[inline]
+    pub fn new(event: KeyEvent, count: usize) -> Self {
+        Self { event, count, removed: Removed::Nothing }
+    }
+
+    /// A change to `count` elements of a collection. If that `is_empty` now, a `del` event follows.
+    /// Without elements, as for an `LTRIM` that removes nothing, only the notification is sent.
+    #[inline]
+    pub fn elements(event: KeyEvent, count: usize, is_empty: bool) -> Self {
+        Self { event, count, removed: Removed::Elements { is_empty } }
+    }
+
+    /// The expiry or eviction of a key, which the dirty counter does not include.
+    #[inline]
+    pub(super) fn departure(event: KeyEvent, entry: &'a Entry) -> Self {
+        Self { event, count: 0, removed: Removed::Key(entry) }
+    }
+
+    #[inline]
+    pub(super) fn empties_key(self) -> bool {
+        use Removed::{Elements, ExpiredElements};
+        matches!(self.removed, Elements { is_empty: true } | ExpiredElements { is_empty: true })
+    }
+}
+
 impl Keyspace<'_> {
+    /// Reports a change to a key. With a constant event, the compiler removes the tests of it.
+    #[inline(always)]
+    pub fn record(&mut self, key: &Key<'_>, change: Change<'_>) {
+        let Change { event, count, removed } = change;
+        let has_effect = count > 0 || !matches!(removed, Removed::Elements { .. });
+        if self.store.config.change_feed.may_cover(key.bytes) && has_effect && event.is_captured() {
+            self.capture(key, Change { event, count, removed });
+        }
+        self.add_dirty(count as u64);
+        if count > 0 || event.class() != NotifyClass::NONE {
+            self.record_modification(key);
+        }
+        self.notify(key, event);
+        if change.empties_key() {
+            self.remove_silently(key);
+            self.notify(key, KeyEvent::Del);
+        }
+        if has_effect && event.invalidates() {
+            self.invalidate_key(key);
+        }
+        if has_effect && event.wakes() {
+            self.wake_blocked(key);
+        }
+        // Elements can expire in the middle of a command, which goes on to use the value.
+        if has_effect && event.invalidates() && !matches!(removed, Removed::ExpiredElements { .. })
+        {
+            self.finish_write(key, count);
+        }
+    }
+
     /// Adds `count` to the dirty counter and, if it is not zero, marks the command for propagation.
     #[inline]
     pub(super) fn add_dirty(&mut self, count: u64) {
@@ -97,118 +179,20 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Reports a change to a key. `count` is added to the dirty counter; pass 0 if the change is
-    /// counted with another key.
-    #[inline]
-    pub fn changed(
-        &mut self,
-        key: &Key<'_>,
-        class: NotifyClass,
-        event: &'static str,
-        count: usize,
-    ) {
-        self.capture(key, event);
-        self.changed_without_capture(key, class, event, count);
-    }
-
-    /// Like [`Keyspace::changed`], but without a record for change feeds. For a removal, which is
-    /// captured while its value exists, and for the stream of a feed.
-    #[inline]
-    pub fn changed_without_capture(
-        &mut self,
-        key: &Key<'_>,
-        class: NotifyClass,
-        event: &'static str,
-        count: usize,
-    ) {
-        self.add_dirty(count as u64);
-        self.record_modification(key);
-        self.notify(class, event, key);
-        self.signal_modified(key);
-        self.finish_write(key, count);
-    }
-
-    /// Like [`Keyspace::changed`], but does not signal blocked clients. For a key that lost
-    /// elements and still exists.
-    pub fn changed_without_wake(
-        &mut self,
-        key: &Key<'_>,
-        class: NotifyClass,
-        event: &'static str,
-        count: usize,
-    ) {
-        self.capture(key, event);
-        self.add_dirty(count as u64);
-        self.record_modification(key);
-        self.notify(class, event, key);
-        self.invalidate_key(key);
-        self.finish_write(key, count);
-    }
-
-    /// Reports changes to the consumer group state of a stream. They do not affect `WATCH`.
-    pub fn metadata_changed(&mut self, key: &Key<'_>, count: usize) {
-        self.add_dirty(count as u64);
-        if count > 0 {
-            self.record_modification(key);
-        }
-    }
-
-    /// Like [`Keyspace::changed`], for a collection that may have lost its last element. If
-    /// `is_empty` is set, the key is deleted and a `del` event follows `event`. A `count` of 0
-    /// emits the event without counting a change, as for an `LTRIM` that removes nothing.
-    #[inline]
-    pub fn elements_removed(
-        &mut self,
-        key: &Key<'_>,
-        class: NotifyClass,
-        event: &'static str,
-        count: usize,
-        is_empty: bool,
-    ) {
-        if self.store.config.change_feed.is_set() && count > 0 {
-            // In a feed, `hexpired` has the removed fields, which a command has already freed.
-            self.capture(key, if event == "hexpired" { "hdel" } else { event });
-            if is_empty {
-                self.capture(key, "del");
-            }
-        }
-        self.record_modification(key);
-        self.notify(class, event, key);
-        if is_empty {
-            self.remove_silently(key);
-            self.notify(NotifyClass::GENERIC, "del", key);
-        }
-        if count > 0 {
-            self.add_dirty(count as u64);
-            self.signal_modified(key);
-            self.finish_write(key, count);
-        }
-    }
-
     /// Deletes a key and reports the change. Returns `true` if the key was in the table, even if it
     /// had already expired.
     pub fn delete(&mut self, key: &Key<'_>) -> bool {
-        self.delete_with_event(key, NotifyClass::GENERIC, "del")
+        self.delete_with_event(key, KeyEvent::Del)
     }
 
     /// Like [`Keyspace::delete`], with another keyspace event. Change feeds do not use its name.
     #[inline]
-    pub fn delete_with_event(
-        &mut self,
-        key: &Key<'_>,
-        class: NotifyClass,
-        event: &'static str,
-    ) -> bool {
+    pub fn delete_with_event(&mut self, key: &Key<'_>, event: KeyEvent) -> bool {
         let db = self.db;
         let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return false };
-        if self.store.config.change_feed.is_set() {
-            let has_expired = entry.expires_at_ms().is_some_and(|at| at <= self.now_ms);
-            let event = if has_expired { "expired" } else { "del" };
-            self.capture_with(key, event, Contents::Removed(&entry));
-        }
+        self.record(key, Change { event, count: 1, removed: Removed::Key(&entry) });
         let entry = self.save_for_undo(db, key, entry);
         self.effects.garbage.extend(entry);
-        self.changed_without_capture(key, class, event, 1);
         true
     }
 
@@ -223,10 +207,10 @@ impl Keyspace<'_> {
         true
     }
 
-    /// Notifies the watching, tracking and blocked clients of a key; usually there are none. Call
-    /// this directly for changes that have no keyspace event.
+    /// Notifies the watching, tracking and blocked clients of a key that a load or another store has
+    /// changed.
     #[inline(always)]
-    pub fn signal_modified(&mut self, key: &Key<'_>) {
+    pub(super) fn signal_modified(&mut self, key: &Key<'_>) {
         self.invalidate_key(key);
         self.wake_blocked(key);
     }
@@ -249,10 +233,9 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Signals the clients that are blocked on a key. Call this directly if a wait ends without a
-    /// change to the key, for example when a consumer group is destroyed.
+    /// Signals the clients that are blocked on a key.
     #[inline]
-    pub fn wake_blocked(&mut self, key: &Key<'_>) {
+    pub(super) fn wake_blocked(&mut self, key: &Key<'_>) {
         let db = self.db;
         if !self.shard_for_key_mut(key).waiters.is_empty() {
             self.signal_ready(db, key);
@@ -286,10 +269,10 @@ impl Keyspace<'_> {
     /// Queues a keyspace event if `notify-keyspace-events` enables its class. Call this directly
     /// for additional events, such as `expire` after `SET ... EX`.
     #[inline]
-    pub fn notify(&mut self, class: NotifyClass, name: &'static str, key: &Key<'_>) {
+    pub fn notify(&mut self, key: &Key<'_>, event: KeyEvent) {
         let enabled = self.store.config.notify_keyspace_events.get();
-        if enabled & class.0 != 0 {
-            self.queue_event(name, key);
+        if enabled & event.class().0 != 0 {
+            self.queue_event(event, key);
         }
     }
 
@@ -304,9 +287,9 @@ impl Keyspace<'_> {
 
     #[cold]
     fn queue_overwrite_events(&mut self, key: &Key<'_>, old: ObjType) {
-        self.notify(NotifyClass::OVERWRITTEN, "overwritten", key);
+        self.notify(key, KeyEvent::Overwritten);
         if self.db_for_key(self.db, key).find(key).is_some_and(|new| new.kind() != old) {
-            self.notify(NotifyClass::TYPE_CHANGED, "type_changed", key);
+            self.notify(key, KeyEvent::TypeChanged);
         }
     }
 
@@ -318,16 +301,16 @@ impl Keyspace<'_> {
         Subkeys((is_enabled && enabled & class.0 != 0).then(Vec::new))
     }
 
-    /// Adds subkeys to the event `name` of `key`, which has just been queued. A `del` event may
+    /// Adds subkeys to an event of `key`, which has just been queued. A `del` event may
     /// follow it.
     #[inline]
-    pub fn attach_subkeys(&mut self, key: &Key<'_>, name: &str, subkeys: Subkeys) {
+    pub fn attach_subkeys(&mut self, key: &Key<'_>, event: KeyEvent, subkeys: Subkeys) {
         if subkeys.names().is_empty() {
             return;
         }
-        let found = self.effects.events.iter_mut().rev().find_map(|event| match event {
+        let found = self.effects.events.iter_mut().rev().find_map(|queued| match queued {
             Event::Key { name: own, key: own_key, subkeys, .. }
-                if *own == name && **own_key == *key.bytes =>
+                if *own == event.name() && **own_key == *key.bytes =>
             {
                 Some(subkeys)
             }
@@ -340,8 +323,8 @@ impl Keyspace<'_> {
     }
 
     #[inline(never)]
-    fn queue_event(&mut self, name: &'static str, key: &Key<'_>) {
-        let (key, subkeys) = (key.bytes.into(), Subkeys::default());
+    fn queue_event(&mut self, event: KeyEvent, key: &Key<'_>) {
+        let (name, key, subkeys) = (event.name(), key.bytes.into(), Subkeys::default());
         self.effects.events.push(Event::Key { name, db: self.db, key, subkeys });
     }
 }

@@ -10,15 +10,14 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngCore};
 use smallvec::SmallVec;
 use tsubame_base::shard::ShardSet;
-use tsubame_config::{Config, EvictionRule, MaxmemoryPolicy};
+use tsubame_config::{Config, EvictionRule, KeyEvent, MaxmemoryPolicy};
 use tsubame_types::table::{Pointer, Ref, Table, cursor_for_hash, prefetch_line};
 
 use super::access::{AccessClock, REUSED};
-use super::capture::Contents;
+use super::changes::Change;
 use super::counts::find_rank;
 use super::db::{Db, TableId};
 use super::entry::Entry;
-use super::events::NotifyClass;
 use super::key::{Key, KeyId};
 use super::locks::LockedCounts;
 use super::store::Store;
@@ -443,9 +442,7 @@ impl Keyspace<'_> {
         part.publish_memory(true);
         self.before_document_write(db, &key, Some(&entry));
         self.stats.evicted_keys.add(1);
-        let mut ks = self.with_db(db);
-        ks.capture_with(&key, "evicted", Contents::Removed(&entry));
-        ks.changed_without_capture(&key, NotifyClass::EVICTED, "evicted", 0);
+        self.with_db(db).record(&key, Change::departure(KeyEvent::Evicted, &entry));
         self.propagate_deletion(db, &key, self.store.config.lazyfree_lazy_eviction.get());
         self.effects.log.end_transaction();
         let index = self.store.shards.of_slot(slot);

@@ -4,11 +4,11 @@
 //! There is no index of expiry times. The store keeps a lower bound of the expiry times for each
 //! shard, and each table keeps one for each segment (a group of buckets). A sweep skips the shards
 //! and segments in which nothing is due.
+use tsubame_config::KeyEvent;
 
-use super::capture::Contents;
+use super::changes::Change;
 use super::cold_expiries::ColdExpiries;
 use super::db::TableId;
-use super::events::NotifyClass;
 use super::key::Key;
 use super::shard_data::ShardData;
 use super::view::Keyspace;
@@ -145,9 +145,7 @@ impl Keyspace<'_> {
             self.before_document_write(db, &key, Some(&entry));
             store.record_expired(key.hash, now_ms);
             self.stats.expired_keys.add(1);
-            let mut ks = self.with_db(db);
-            ks.capture_with(&key, "expired", Contents::Removed(&entry));
-            ks.changed_without_capture(&key, NotifyClass::EXPIRED, "expired", 0);
+            self.with_db(db).record(&key, Change::departure(KeyEvent::Expired, &entry));
             self.propagate_deletion(db, &key, lazy);
             self.effects.log.end_transaction();
             self.free_entry(entry, lazy, "expire-del");

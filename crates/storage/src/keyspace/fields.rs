@@ -8,14 +8,15 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tsubame_base::sys::defrag::Defrag;
+use tsubame_config::KeyEvent;
 use tsubame_types::blob::Field;
 use tsubame_types::hash::Hash;
 use tsubame_types::set::Set;
 use tsubame_types::table::{DefragCursor, Table, hash_bytes};
 
+use super::changes::{Change, Removed};
 use super::db::Db;
 use super::entry::{Entry, into_obj_mut, into_typed_mut};
-use super::events::NotifyClass;
 use super::key::Key;
 use super::obj::{Obj, ObjType};
 use super::view::Keyspace;
@@ -293,24 +294,19 @@ impl Keyspace<'_> {
         names: &[Box<[u8]>],
         is_empty: bool,
     ) {
-        let (class, event, command) = match kind {
-            ObjType::Set => (NotifyClass::SET, "sexpired", "SREM"),
-            _ => (NotifyClass::HASH, "hexpired", "HDEL"),
+        let (event, command) = match kind {
+            ObjType::Set => (KeyEvent::Sexpired, "SREM"),
+            _ => (KeyEvent::Hexpired, "HDEL"),
         };
-        if kind == ObjType::Set {
-            self.capture(key, event);
-        }
-        if is_empty {
-            self.capture(key, "del");
-        }
-        let mut subkeys = self.subkeys(class);
+        let mut subkeys = self.subkeys(event.class());
         names.iter().for_each(|name| subkeys.push(name));
         self.store.record_expired(key.hash, self.now_ms);
         self.stats.expired_fields.add(names.len() as u64);
-        self.elements_removed(key, class, event, 0, is_empty);
+        self.record(
+            key,
+            Change { event, count: 0, removed: Removed::ExpiredElements { is_empty } },
+        );
         self.attach_subkeys(key, event, subkeys);
-        // Expiry invalidates the key, although it does not add to the dirty counter.
-        self.signal_modified(key);
         if self.is_logged() {
             let names = names.iter().map(|name| &**name);
             self.effects.log.push_with(self.db, |w| w.arg(command).arg(key.bytes).args(names));

@@ -56,6 +56,7 @@ mod write_batch;
 
 pub use admission::{Admission, Feedback};
 pub use blocked::{BlockedKind, Waiter, Waiters};
+pub use changes::Change;
 pub use cold_expiries::ColdExpiries;
 pub use cold_values::{LoadedValues, Promotion};
 pub use compact::{
@@ -72,7 +73,7 @@ pub use entry::{
     EMBEDDED_BYTES_MAX, Entry, Expanded, Expansions, HashRef, KeyRef, Occasion, ValueRef,
     pending_list_bytes,
 };
-pub use events::{Event, Invalidation, NotifyClass, Subkeys};
+pub use events::{Event, Invalidation, Subkeys};
 pub use evict::{
     CandidateState, DbFilter, EVICTION_BATCH_MAX, EvictableCounts, EvictionCandidate,
     EvictionOrder, EvictionPool, EvictionScope,
@@ -96,6 +97,7 @@ pub use store::Store;
 pub use str_ref::StrRef;
 pub use totals::{CountChanges, KeyTotals, ShardHints};
 pub use tracking::{TrackingState, TrackingTable};
+pub use tsubame_config::{KeyEvent, NotifyClass};
 pub use usage::Usage;
 pub use view::{Effects, FlushedTables, Keyspace, LookupMark, ReadyKey};
 pub use watch::{WatchFlag, Watchers};

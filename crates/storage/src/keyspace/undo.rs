@@ -416,7 +416,7 @@ mod tests {
     use tsubame_types::table::hash_bytes;
 
     use super::*;
-    use crate::keyspace::{Effects, NotifyClass, ObjType, Store};
+    use crate::keyspace::{Change, Effects, KeyEvent, ObjType, Store};
     use crate::stats::WorkerStats;
 
     /// An operation of a simulated script, applied to one of a few keys in one of two databases.
@@ -495,7 +495,7 @@ mod tests {
                 let Ok(Some(list)) = ks.write::<List>(&key) else { return };
                 (0..count).for_each(|_| drop(list.pop(End::Tail, limit)));
                 let is_empty = list.is_empty();
-                ks.elements_removed(&key, NotifyClass::LIST, "rpop", count, is_empty);
+                ks.record(&key, Change::elements(KeyEvent::Rpop, count, is_empty));
             }
             Op::SetFields { count } => {
                 let Ok(hash) = ks.write_or_create::<Hash>(&key) else { return };

@@ -8,16 +8,17 @@ use std::time::Instant;
 use tsubame_base::shard::HeldLatches;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{CapacityCheck, unix_us};
+use tsubame_config::KeyEvent;
 use tsubame_types::table::{Ref, RefMut};
 
 use super::access::{AccessClock, BLESSED, REUSED};
 use super::admission::Feedback;
-use super::capture::Contents;
+use super::changes::Change;
 use super::cold_values::LoadedValues;
 use super::db::Db;
 use super::documents::ChangedDocuments;
 use super::entry::{Entry, Expansions, HashRef, KeyRef, into_typed_mut};
-use super::events::{Event, NotifyClass};
+use super::events::Event;
 use super::expire::ExpiryPolicy;
 use super::indexes::IndexedWrite;
 use super::key::{Key, KeyHint};
@@ -363,16 +364,15 @@ impl<'a> Keyspace<'a> {
     pub(super) fn remove_expired(&mut self, db: u16, key: &Key<'_>, writer_id: u64) {
         let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return };
         self.before_document_write(db, key, Some(&entry));
-        self.with_db(db).capture_with(key, "expired", Contents::Removed(&entry));
+        let mut ks = self.with_db(db);
+        ks.writer_id = writer_id;
+        ks.record(key, Change::departure(KeyEvent::Expired, &entry));
         self.store.record_expired(key.hash, self.now_ms);
         let lazy = self.store.config.lazyfree_lazy_expire.get();
         if let Some(entry) = self.save_for_undo(db, key, entry) {
             self.free_entry(entry, lazy, "expire-del");
         }
         self.stats.expired_keys.add(1);
-        let mut ks = self.with_db(db);
-        ks.writer_id = writer_id;
-        ks.changed_without_capture(key, NotifyClass::EXPIRED, "expired", 0);
         self.propagate_deletion(db, key, lazy);
     }
 
@@ -463,7 +463,7 @@ impl<'a> Keyspace<'a> {
             self.record_missing_key(key);
             // An offloaded command has already looked up its keys for the cost estimate.
             if notify && !self.store.is_scratch() {
-                self.notify(NotifyClass::KEY_MISS, "keymiss", key);
+                self.notify(key, KeyEvent::Keymiss);
             }
             return None;
         };
@@ -670,7 +670,7 @@ impl<'a> Keyspace<'a> {
         if let Some(at) = expires {
             self.record_expiry(key, at);
         }
-        self.notify(NotifyClass::NEW, "new", key);
+        self.notify(key, KeyEvent::New);
     }
 
     /// Records a request for a missing key. Returns `true` if an LFU policy has evicted it recently.

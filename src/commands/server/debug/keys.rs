@@ -1,7 +1,7 @@
 //! DEBUG subcommands that inspect or generate keys.
 
 use tsubame_base::protocol::{Args, parse_i64};
-use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, Obj, ValueRef};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, KeyRef, Keyspace, Obj, ValueRef};
 use tsubame_types::hash::Ttl;
 
 use crate::commands::generic::encoding_of;
@@ -191,7 +191,7 @@ pub(super) fn populate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult 
                 value.resize(size, 0);
             }
             ks.set_string(&key, &value, Ttl::Clear);
-            ks.signal_modified(&key);
+            ks.record(&key, Change::new(KeyEvent::Populate, 0));
         }
     })?;
     cx.reply.ok();

@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use itoa::Buffer;
+use tsubame_config::NotifyClass;
 use tsubame_types::double::format_grisu;
 use tsubame_types::hash::Hash;
 use tsubame_types::list::{End, List};
@@ -13,7 +14,6 @@ use tsubame_types::stream::Stream;
 use tsubame_types::zset::Zset;
 
 use super::{Defrag, DefragCursor, Digest, TypeDescriptor, Value};
-use crate::keyspace::events::NotifyClass;
 
 pub static STRING: TypeDescriptor = TypeDescriptor::built_in("string", NotifyClass::STRING, 0);
 pub static LIST: TypeDescriptor = TypeDescriptor::built_in("list", NotifyClass::LIST, 1);

@@ -2,8 +2,9 @@
 
 use std::sync::OnceLock;
 
+use tsubame_config::NotifyClass;
+
 use super::extension::{CorruptValue, Extension, ItemReader};
-use crate::keyspace::events::NotifyClass;
 
 /// A module type ID is a name of nine 6-bit characters, followed by a 10-bit encoding version.
 const NAME_LEN: usize = 9;
