@@ -1,5 +1,5 @@
-//! Checks that the modules of the server crate form layers without import cycles. The compiler
-//! enforces the same for the crates in `crates/`.
+//! Checks that the modules of the server and of the storage crate form layers without import cycles.
+//! The compiler enforces the same between crates.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -31,8 +31,13 @@ const LAYERS: [&str; 22] = [
     "cli",
 ];
 
-fn source_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
+const STORAGE_LAYERS: [&str; 10] =
+    ["checksum", "key", "stats", "feed", "oplog", "tier", "object", "rdb", "aof", "keyspace"];
+
+const CRATES: [(&str, &[&str]); 2] = [("src", &LAYERS), ("crates/storage/src", &STORAGE_LAYERS)];
+
+fn source_dir(dir: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(dir)
 }
 
 fn rust_files(path: &Path) -> Vec<PathBuf> {
@@ -47,8 +52,8 @@ fn rust_files(path: &Path) -> Vec<PathBuf> {
 }
 
 /// Returns the lines of code of a module with their files, without comments and unit tests.
-fn code_lines(module: &str) -> Vec<(PathBuf, String)> {
-    let files = rust_files(&source_dir().join(module));
+fn code_lines(dir: &str, module: &str) -> Vec<(PathBuf, String)> {
+    let files = rust_files(&source_dir(dir).join(module));
     assert!(!files.is_empty(), "the module {module} has no source files");
     let mut lines = Vec::new();
     for file in files {
@@ -62,22 +67,29 @@ fn code_lines(module: &str) -> Vec<(PathBuf, String)> {
 
 #[test]
 fn every_module_has_a_layer() {
-    let root = fs::read_to_string(source_dir().join("lib.rs")).expect("lib.rs is readable");
-    let declared = root.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'));
-    let mut layers = LAYERS;
-    layers.sort_unstable();
-    assert_eq!(declared.collect::<Vec<_>>(), layers);
+    for (dir, layers) in CRATES {
+        let root = fs::read_to_string(source_dir(dir).join("lib.rs")).expect("lib.rs is readable");
+        let lines = root.lines().map(|line| line.trim_start_matches("pub "));
+        let declared = lines.filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';'));
+        let mut layers = layers.to_vec();
+        layers.sort_unstable();
+        assert_eq!(declared.collect::<Vec<_>>(), layers);
+    }
 }
 
 #[test]
 fn modules_do_not_import_higher_layers() {
-    for (at, module) in LAYERS.iter().enumerate() {
-        for (file, line) in code_lines(module) {
+    CRATES.into_iter().for_each(check_imports);
+}
+
+fn check_imports((dir, layers): (&str, &[&str])) {
+    for (at, module) in layers.iter().enumerate() {
+        for (file, line) in code_lines(dir, module) {
             let file = file.display();
             assert!(!line.contains("crate::{"), "{file}: use one import per top-level module");
             for path in line.split("crate::").skip(1) {
                 let target = path.split(|c: char| !c.is_alphanumeric() && c != '_').next();
-                let is_higher = LAYERS[at + 1..].iter().any(|&layer| Some(layer) == target);
+                let is_higher = layers[at + 1..].iter().any(|&layer| Some(layer) == target);
                 assert!(!is_higher, "{file} imports a higher layer: {line}");
             }
         }
@@ -89,7 +101,7 @@ fn modules_do_not_import_higher_layers() {
 #[test]
 fn server_methods_are_defined_in_the_server_module() {
     for module in LAYERS.iter().filter(|&&module| module != "server") {
-        for (file, line) in code_lines(module) {
+        for (file, line) in code_lines("src", module) {
             assert!(!line.starts_with("impl Server "), "{} extends Server", file.display());
         }
     }
@@ -110,8 +122,8 @@ fn only_tiered_storage_accesses_the_tier() {
         "server/tiering.rs",
         "tiering",
     ];
-    for (file, line) in LAYERS.iter().flat_map(|module| code_lines(module)) {
-        let is_owner = owners.iter().any(|owner| file.starts_with(source_dir().join(owner)));
+    for (file, line) in LAYERS.iter().flat_map(|module| code_lines("src", module)) {
+        let is_owner = owners.iter().any(|owner| file.starts_with(source_dir("src").join(owner)));
         let accesses = ["store.tier", "store().tier", ".tiering", "&Tier", "'static Tier"];
         let has_access = accesses.iter().any(|access| line.contains(access));
         assert!(is_owner || !has_access, "{} accesses the tier: {line}", file.display());

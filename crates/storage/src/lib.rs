@@ -4,8 +4,11 @@
 //! layers.
 
 pub mod aof;
+mod checksum;
 pub mod feed;
+mod key;
 pub mod keyspace;
+mod object;
 pub mod oplog;
 pub mod rdb;
 pub mod stats;

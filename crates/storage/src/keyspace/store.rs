@@ -12,18 +12,18 @@ use tsubame_base::sys::unix_ms;
 use tsubame_config::Config;
 use tsubame_types::table::prefetch_line;
 
-use super::admission::Admission;
+use super::changes::documents::DocumentReaders;
+use super::changes::tracking::TrackingState;
 use super::compact::Compaction;
-use super::counts::ShardCount;
-use super::databases::EmptyDb;
-use super::db::{Layout, TableId};
-use super::documents::DocumentReaders;
-use super::locks::LockedCounts;
-use super::recent_expiries::RecentExpiries;
-use super::replica_keys::ReplicaKeys;
-use super::shard_data::ShardData;
-use super::totals::KeyTotals;
-use super::tracking::TrackingState;
+use super::expiry::recent_expiries::RecentExpiries;
+use super::expiry::replica_keys::ReplicaKeys;
+use super::layout::counts::ShardCount;
+use super::layout::databases::EmptyDb;
+use super::layout::db::{Layout, TableId};
+use super::layout::shard_data::ShardData;
+use super::layout::totals::KeyTotals;
+use super::memory::admission::Admission;
+use super::transaction::locks::LockedCounts;
 use crate::feed::Outboxes;
 use crate::tier::Tier;
 
@@ -67,7 +67,7 @@ pub struct Store {
     pub document_readers: DocumentReaders,
     /// The undelivered records of change feeds. A scratch store shares them.
     pub outboxes: Arc<Outboxes>,
-    /// The SSD tier, if tiered storage is enabled. Other code uses the methods in `tier/queries.rs`.
+    /// The SSD tier, if tiered storage is enabled. Other code uses the methods in `keyspace/tiering/queries.rs`.
     pub tier: Option<&'static Tier>,
     /// In a scratch store, the hashes and databases of the modified keys. `None` in the main store.
     pub(super) changed_keys: Option<Mutex<BTreeSet<(u64, u16)>>>,

@@ -6,11 +6,11 @@ use std::ops::Range;
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 use tsubame_types::hash::Ttl;
 
-use super::entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
-use super::key::Key;
-use super::obj::{Obj, ObjType, WrongType};
-use super::str_ref::StrRef;
 use super::view::Keyspace;
+use crate::key::Key;
+use crate::object::entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
+use crate::object::obj::{Obj, ObjType, WrongType};
+use crate::object::str_ref::StrRef;
 
 #[inline]
 fn new_expiry(ttl: Ttl, old_expiry: Option<u64>) -> Option<u64> {

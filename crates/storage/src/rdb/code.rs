@@ -1,6 +1,6 @@
 //! RDB constants: versions, opcodes and value types.
 
-use crate::keyspace::{Obj, ValueRef};
+use crate::object::{Obj, ValueRef};
 
 /// The RDB format to write, named after its magic string. The order is that of the versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -21,8 +21,8 @@ use super::error::RdbError;
 use super::reader::{EncodedString, Reader};
 use super::template::Templates;
 use super::{module, roaring, stream, ziplist, zipmap};
-use crate::keyspace::value::module_name;
-use crate::keyspace::{EMBEDDED_BYTES_MAX, Entry, Obj};
+use crate::object::value::module_name;
+use crate::object::{EMBEDDED_BYTES_MAX, Entry, Obj};
 
 /// The result of decoding a record.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use super::code::{
     BLESSED_AUX_FIELD, Format, NODE_PACKED, NODE_PLAIN, RdbType, SLOT_IMPORT_AUX_FIELD, op,
 };
 use super::module::extension_type;
-use crate::keyspace::{Entry, Obj, Usage, ValueRef};
+use crate::object::{Entry, Obj, Usage, ValueRef};
 
 /// Shorter strings are not worth compressing.
 const COMPRESS_BYTES_MIN: usize = 21;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::keyspace::value::{extension_types, module_name, module_version};
+use crate::object::value::{extension_types, module_name, module_version};
 
 /// The input is not valid RDB, or contains data that cannot be loaded.
 #[derive(Debug, thiserror::Error)]

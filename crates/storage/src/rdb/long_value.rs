@@ -23,8 +23,8 @@ use super::encoder::{Encoder, write_length};
 use super::error::RdbError;
 use super::reader::Reader;
 use super::{module, stream};
-use crate::keyspace::value::Extension;
-use crate::keyspace::{Obj, Typed};
+use crate::object::value::Extension;
+use crate::object::{Obj, Typed};
 use crate::tier::{NodeHandle, Place, Tier};
 
 const INVALID: RdbError = RdbError::Malformed("invalid reference to tiered storage");

@@ -16,7 +16,6 @@
 //! From version 12 on, Redis and Valkey assign different meanings to the same codes. [`Dialect`]
 //! distinguishes them.
 
-mod checksum;
 mod code;
 mod compressed;
 mod decode;
@@ -43,7 +42,7 @@ mod zipmap;
 #[cfg(test)]
 mod tests;
 
-pub use checksum::Checksum;
+pub use crate::checksum::Checksum;
 pub use code::{Dialect, Format};
 pub(crate) use compressed::MAGIC as COMPRESSED_MAGIC;
 pub use decode::Decoded;

@@ -9,13 +9,13 @@
 
 use std::borrow::Cow;
 
-use super::checksum::Checksum;
 use super::code::{Format, RdbType, item};
 use super::encoder::{Encoder, write_length};
 use super::error::RdbError;
 use super::payload::append_footer;
 use super::reader::{ReadError, Reader};
-use crate::keyspace::value::{
+use crate::checksum::Checksum;
+use crate::object::value::{
     CorruptValue, Extension, ItemReader, ModuleItem, find_array_type, find_module_type,
 };
 

@@ -12,7 +12,6 @@ use std::ops::Range;
 use bytes::{Buf, Bytes, BytesMut};
 use tsubame_types::Limits;
 
-use super::checksum::Checksum;
 use super::code::{BLESSED_AUX_FIELD, Dialect, RdbType, SLOT_IMPORT_AUX_FIELD, op};
 use super::compressed::{self, Source};
 use super::decode::{self, Decoded};
@@ -20,8 +19,9 @@ use super::error::RdbError;
 use super::layout::{ElementLayout, Part, Scanner, are_items_empty, opcode_layout, value_layout};
 use super::reader::{ReadError, Reader};
 use super::template::Templates;
-use crate::keyspace::Usage;
-use crate::keyspace::value::{find_module_type, module_name};
+use crate::checksum::Checksum;
+use crate::object::Usage;
+use crate::object::value::{find_module_type, module_name};
 
 const MAGIC_BYTES: usize = 9;
 const CHECKSUM_BYTES: usize = 8;

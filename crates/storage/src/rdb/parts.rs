@@ -10,8 +10,8 @@ use super::encoder::{
     Encoder, REDIS_FIELD_EXPIRY_MAX, Unsupported, write_length, write_relative_expiry,
 };
 use super::module::{extension_type, write_module_id};
-use crate::keyspace::value::ModuleItem;
-use crate::keyspace::{Entry, Obj, Usage};
+use crate::object::value::ModuleItem;
+use crate::object::{Entry, Obj, Usage};
 
 /// Longer elements are not compressed, because that would block other clients.
 const COMPRESS_BYTES_MAX: usize = 64 * 1024;

@@ -12,7 +12,6 @@ use tsubame_types::list::NodeRef;
 use tsubame_types::listpack::with_wider_backlens;
 use tsubame_types::set::Set;
 
-use super::checksum::Checksum;
 use super::code::{Dialect, Format, REDIS_VERSION_MAX, RdbType};
 use super::decode::{self, Decoded};
 use super::encoder::{Encoder, Unsupported};
@@ -20,8 +19,9 @@ use super::error::RdbError;
 use super::layout::{Scanner, value_layout};
 use super::parser::Parser;
 use super::reader::Reader;
-use crate::keyspace::value::{TypeDescriptor, find_module_type};
-use crate::keyspace::{Obj, ValueRef};
+use crate::checksum::Checksum;
+use crate::object::value::{TypeDescriptor, find_module_type};
+use crate::object::{Obj, ValueRef};
 
 pub(crate) const FOOTER_BYTES: usize = 10;
 

@@ -10,12 +10,12 @@ use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_types::node_tiering::{ColdNode, NodeError};
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
-use super::checksum::Checksum;
 use super::code::Format;
 use super::encoder::Encoder;
 use super::parts::PartEncoder;
 use super::payload::{dump, footer_format};
-use crate::keyspace::{Obj, ValueRef};
+use crate::checksum::Checksum;
+use crate::object::{Obj, ValueRef};
 
 /// A piece ends when it reaches either limit. Cold nodes count with the size of their records.
 const PIECE_BYTES: usize = 256 << 10;

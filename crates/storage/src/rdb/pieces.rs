@@ -12,7 +12,7 @@ use super::code::{RdbType, item};
 use super::error::RdbError;
 use super::module::check_tag;
 use super::reader::{ReadError, Reader};
-use crate::keyspace::value::{CorruptValue, Extension, ItemReader, find_module_type};
+use crate::object::value::{CorruptValue, Extension, ItemReader, find_module_type};
 
 /// Distinguishes a list of pieces from the lists of users.
 pub const PIECES_MARKER: &[u8] = b"tsubame-pieces-1";

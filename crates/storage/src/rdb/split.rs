@@ -18,8 +18,8 @@ use super::parser::{Parser, Record};
 use super::pieces::OnNode;
 use super::reader::{ReadError, Reader};
 use super::{pieces, stream};
-use crate::keyspace::value::Digest;
-use crate::keyspace::{Entry, Obj};
+use crate::object::value::Digest;
+use crate::object::{Entry, Obj};
 
 /// A fragment ends when it reaches either limit. A list node counts as one element.
 const FRAGMENT_ELEMENTS: u64 = 64;

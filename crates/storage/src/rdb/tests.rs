@@ -11,7 +11,7 @@ use tsubame_types::zset::Zset;
 use tsubame_types::{Limits, zset};
 
 use super::*;
-use crate::keyspace::{Entry, Obj, Usage, ValueRef};
+use crate::object::{Entry, Obj, Usage, ValueRef};
 
 const FORMATS: [Format; 5] =
     [Format::Valkey80, Format::Redis14, Format::Redis12, Format::Redis11, Format::Redis10];

@@ -18,7 +18,7 @@ use super::decode::{Decoded, decode_entry, decode_list_nodes};
 use super::encoder::Encoder;
 use super::error::RdbError;
 use super::reader::Reader;
-use crate::keyspace::{Entry, Obj, ValueRef};
+use crate::object::{Entry, Obj, ValueRef};
 
 const TEXT: u8 = 0;
 const INTEGER: u8 = 1;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ahash::AHasher;
 use parking_lot::Mutex;
 
-use crate::keyspace::Key;
+use crate::key::Key;
 
 /// A worker halves its sampling rate after this many samples in one millisecond. A sample costs
 /// about as much as a `GET`.

@@ -16,7 +16,7 @@ use tsubame_base::sys::{TemporaryMemory, kind, unix_ms};
 use tsubame_types::node_tiering::{NodeRecord, NodeStore, OnRead, ReadMode};
 
 use super::{NodeHandle, SharedCounter, Tier};
-use crate::rdb::Checksum;
+use crate::checksum::Checksum;
 
 /// A segment is closed when its records have this size on the device.
 const SEGMENT_BYTES: usize = 4 << 20;

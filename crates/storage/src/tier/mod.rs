@@ -7,7 +7,6 @@
 mod archive;
 mod fetches;
 mod nodes;
-mod queries;
 mod stats;
 
 use std::fmt::Display;
@@ -18,7 +17,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tsubame_blocklog::{Appender, BlockLog, PinnedRecord, ReadError, Reader, Record};
 use tsubame_config::Config;
-use tsubame_types::list::NodeLimit;
 use tsubame_types::node_tiering::NodeError;
 
 pub use self::archive::{
@@ -28,8 +26,6 @@ pub use self::fetches::Fetches;
 pub(crate) use self::nodes::Place;
 pub use self::nodes::{NodeHandle, NodeIndex};
 pub use self::stats::{SharedCounter, TierStats};
-use crate::keyspace::{Entry, FromConfig};
-use crate::rdb::tier_value;
 
 /// A larger value stays in memory, because a command has to read and decode it as a whole.
 const VALUE_BYTES_MAX: usize = 1 << 20;
@@ -81,7 +77,7 @@ pub struct Tier {
     pub stats: TierStats,
     pub nodes: NodeIndex,
     pub archive: Archive,
-    config: Arc<Config>,
+    pub(crate) config: Arc<Config>,
     /// The idle readers of [`Tier::load_all`].
     readers: Mutex<Vec<Reader<usize>>>,
     /// Writes values at the end of each command, if `tiered-storage-demote-all` is set.
@@ -143,20 +139,8 @@ impl Tier {
         }
     }
 
-    /// Loads the values of stubs that are not in the keyspace. It blocks, but reads concurrently.
-    pub fn load_all(&self, stubs: &mut [Entry]) -> Result<(), ColdReadError> {
-        let locations = stubs.iter().map(|stub| stub.stub_location().expect("a stub"));
-        let mut result = Ok(());
-        self.read_all(locations.map(|it| self.log.pin(it)).collect(), |index, _, record| {
-            if result.is_ok() {
-                result = self.load(&mut stubs[index], record);
-            }
-        });
-        result
-    }
-
     /// Reads records concurrently, and blocks until `on_done` has received each with its index.
-    fn read_all(
+    pub(crate) fn read_all(
         &self,
         records: Vec<PinnedRecord>,
         mut on_done: impl FnMut(usize, PinnedRecord, Result<Record, ReadError>),
@@ -184,45 +168,10 @@ impl Tier {
         }
     }
 
-    /// Loads the value of a stub with a blocking read.
-    pub(crate) fn load_blocking(&self, stub: &mut Entry) -> Result<(), ColdReadError> {
-        let pinned = self.log.pin(stub.stub_location().expect("a stub"));
-        self.stats.reads.increment();
-        self.stats.blocking_reads.increment();
-        self.load(stub, retry_if_failed(&pinned, pinned.read()))
-    }
-
-    /// Replaces a stub with the value in its record. After an error, the stub is unchanged.
-    pub(crate) fn load(
-        &self,
-        stub: &mut Entry,
-        record: Result<Record, ReadError>,
-    ) -> Result<(), ColdReadError> {
-        let record = record.map_err(|error| self.report(stub, error))?;
-        if record.key() != stub.key_bytes() {
-            return Err(self.report(stub, "the record belongs to another key"));
-        }
-        let list = NodeLimit::from_config(&self.config);
-        let loaded = tier_value::decode(record.value(), record.key(), stub.expires_at_ms(), list);
-        let loaded = loaded.map_err(|error| self.report(stub, error))?;
-        stub.load(loaded);
-        Ok(())
-    }
-
-    #[cold]
-    fn report(&self, stub: &Entry, error: impl Display) -> ColdReadError {
-        let describe = || match self.config.hide_user_data_from_log.get() {
-            true => "the value".to_owned(),
-            false => format!("the value of the key '{}'", stub.key_bytes().escape_ascii()),
-        };
-        self.log_read_error(describe, &error);
-        ColdReadError::Unreadable(error.to_string().into())
-    }
-
     /// Counts and logs a failed read. A failing device could flood the log, so the messages become
     /// rarer.
     #[cold]
-    fn log_read_error(&self, describe: impl FnOnce() -> String, error: &dyn Display) {
+    pub(crate) fn log_read_error(&self, describe: impl FnOnce() -> String, error: &dyn Display) {
         let count = self.stats.read_errors.increment();
         if count <= 100 || count.is_power_of_two() {
             tracing::warn!("Failed to read {} from tiered storage: {error}", describe());
@@ -235,7 +184,7 @@ impl Tier {
     }
 }
 
-fn retry_if_failed(
+pub(crate) fn retry_if_failed(
     pinned: &PinnedRecord,
     result: Result<Record, ReadError>,
 ) -> Result<Record, ReadError> {

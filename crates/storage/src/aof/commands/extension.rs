@@ -3,7 +3,7 @@
 use tsubame_types::snapshot::ModuleItem;
 
 use super::{BUFFER_BYTES, STREAMED_RESTORE_BYTES_MAX, write_batched, write_bulk, write_command};
-use crate::keyspace::value::Extension;
+use crate::object::value::Extension;
 use crate::rdb::{ModulePayload, PIECES_MARKER};
 
 /// A piece is one node of a list. Even the smallest device of tiered storage can take it.

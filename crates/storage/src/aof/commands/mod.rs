@@ -25,7 +25,7 @@ use self::extension::ExtensionWriter;
 use self::placeholders::Placeholders;
 pub use self::placeholders::References;
 pub use self::record::RecordWriter;
-use crate::keyspace::{Entry, Obj, ValueRef};
+use crate::object::{Entry, Obj, ValueRef};
 use crate::rdb::{
     Checksum, Decoded, FEED_AUX_FIELD, FOOTER_BYTES, Item, ModulePayload, PIECES_MARKER, Parser,
     RdbError, Record, SEARCH_AUX_FIELD,

@@ -1,13 +1,10 @@
 //! Decides when entries become compact, and when they are expanded again. `entry/compact.rs` has
 //! their layout. See `docs/internals/compact-entries.md`.
 
-mod dictionary;
 mod pending;
 mod sweep;
-mod template;
 #[cfg(test)]
 mod tests;
-mod training;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -17,23 +14,15 @@ use tsubame_config::Config;
 use tsubame_types::codec;
 use tsubame_types::node_compression::NodeStats;
 
-pub(super) use self::dictionary::Dictionary;
 pub(super) use self::pending::PendingBytes;
 pub(super) use self::sweep::Lap;
 pub use self::sweep::{Depth, Sweep, SweepPosition, SweepStep};
-pub(super) use self::template::Template;
-pub use self::template::TemplateStats;
-pub(super) use self::training::Attempt;
-use self::training::Dictionaries;
-pub use self::training::{CompressionStats, Compressor, Urgency};
-use super::entry::{Entry, KeyRef, Occasion};
-use super::key::Key;
-use super::obj::{Obj, ObjType};
 use super::store::Store;
 use super::view::Keyspace;
-
-/// The limit of an embedded value, with room for the fields of a compact entry.
-const PAYLOAD_BYTES_MAX: usize = u16::MAX as usize - 24;
+use crate::key::Key;
+use crate::object::entry::{DECOMPRESSED_BYTES, Entry, KeyRef, Occasion};
+use crate::object::obj::{Obj, ObjType};
+use crate::object::{Attempt, Compressor, Dictionaries, Urgency};
 
 /// The entries that reads have expanded may exceed the memory limit by one part in this many.
 const UNCOUNTED_DIVISOR: u64 = 64;
@@ -41,13 +30,6 @@ const UNCOUNTED_DIVISOR: u64 = 64;
 /// In a cache that overflows, each expansion makes a sweep find and compress another value. That costs
 /// about as much as this many reads of a compressed one.
 const READS_PER_EXPANSION: u32 = 16;
-
-/// See [`Compaction::decompressed_bytes`]. An entry does not know its store.
-static DECOMPRESSED_BYTES: AtomicU64 = AtomicU64::new(0);
-
-pub(super) fn record_decompression(pending_bytes: usize) {
-    DECOMPRESSED_BYTES.fetch_add(pending_bytes as u64, Ordering::Relaxed);
-}
 
 /// The state that the compact entries of a store share.
 #[derive(Debug)]

@@ -10,16 +10,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use crate::keyspace::db::Db;
-use crate::keyspace::entry::Entry;
-use crate::keyspace::key::{Key, KeyId};
+use crate::key::{Key, KeyId};
+use crate::keyspace::layout::db::Db;
+use crate::object::entry::Entry;
 
 /// An open compact entry counts as this multiple of its size, in case it is expanded and stays open.
 const EXPANSION_FACTOR: usize = 3;
 
 /// The pending bytes of one database in one shard.
 #[derive(Debug)]
-pub(in crate::keyspace) struct PendingBytes {
+pub(crate) struct PendingBytes {
     /// The entry that may be changing, and what it has contributed to `bytes`.
     open: Option<(KeyId, usize)>,
     bytes: i64,
@@ -31,17 +31,17 @@ pub(in crate::keyspace) struct PendingBytes {
 }
 
 impl PendingBytes {
-    pub(in crate::keyspace) fn new(total: Arc<AtomicI64>) -> Self {
+    pub(crate) fn new(total: Arc<AtomicI64>) -> Self {
         Self { open: None, bytes: 0, published: 0, churn: 0, total }
     }
 
-    pub(in crate::keyspace) fn get(&self) -> i64 {
+    pub(crate) fn get(&self) -> i64 {
         self.bytes
     }
 
     /// Records that an entry has changed from `old` to `new` pending bytes.
     #[inline]
-    pub(in crate::keyspace) fn replace(&mut self, old: usize, new: usize) {
+    pub(crate) fn replace(&mut self, old: usize, new: usize) {
         if old != new {
             self.bytes += new as i64 - old as i64;
             self.churn = self.churn.saturating_add(old.abs_diff(new) as i64);
@@ -52,13 +52,13 @@ impl PendingBytes {
     }
 
     #[inline]
-    pub(in crate::keyspace) fn is_open(&self, key: &Key<'_>) -> bool {
+    pub(crate) fn is_open(&self, key: &Key<'_>) -> bool {
         self.open.is_some_and(|(open, _)| open.hash == key.hash)
     }
 
     /// No other entry may be open.
     #[inline]
-    pub(in crate::keyspace) fn open(&mut self, key: KeyId, entry: &Entry) {
+    pub(crate) fn open(&mut self, key: KeyId, entry: &Entry) {
         let mut bytes = entry.pending_bytes();
         if entry.is_compact() {
             let old = std::mem::replace(&mut bytes, EXPANSION_FACTOR * entry.size());
@@ -69,13 +69,13 @@ impl PendingBytes {
 
     /// Closes the open entry, which now has `bytes`.
     #[inline]
-    pub(in crate::keyspace) fn close(&mut self, bytes: usize) {
+    pub(crate) fn close(&mut self, bytes: usize) {
         if let Some((_, old)) = self.open.take() {
             self.replace(old, bytes);
         }
     }
 
-    pub(in crate::keyspace) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         (self.open, self.bytes) = (None, 0);
         self.publish(0);
     }
@@ -114,14 +114,14 @@ impl Drop for PendingBytes {
 impl Db {
     /// Closes the open entry, if there is one. That is faster if it has this `key`.
     #[inline]
-    pub(in crate::keyspace) fn close_entry(&mut self, key: Option<&Key<'_>>) {
+    pub(crate) fn close_entry(&mut self, key: Option<&Key<'_>>) {
         if let Some((open, _)) = self.pending.open {
             self.measure_open_entry(open, key);
         }
     }
 
     #[cfg(test)]
-    pub(in crate::keyspace) fn assert_pending_bytes(&mut self) {
+    pub(crate) fn assert_pending_bytes(&mut self) {
         self.close_entry(None);
         let entries = self.tables.iter().flat_map(|table| table.iter());
         assert_eq!(self.pending.bytes, entries.map(|it| it.pending_bytes() as i64).sum::<i64>());

@@ -7,14 +7,14 @@
 use tsubame_types::table::Pointer;
 
 use super::{Attempt, Compressor};
-use crate::keyspace::access::AccessClock;
-use crate::keyspace::db::Db;
-use crate::keyspace::db_memory::DbMemory;
-use crate::keyspace::entry::Entry;
-use crate::keyspace::locks::LockedKeys;
-use crate::keyspace::shard_data::ShardData;
+use crate::keyspace::layout::db::Db;
+use crate::keyspace::layout::shard_data::ShardData;
+use crate::keyspace::memory::access::AccessClock;
+use crate::keyspace::memory::db_memory::DbMemory;
 use crate::keyspace::store::Store;
+use crate::keyspace::transaction::locks::LockedKeys;
 use crate::keyspace::view::Keyspace;
+use crate::object::entry::Entry;
 
 /// A step ends after this many buckets, or when it has tried this many bytes.
 const STEP_BUCKETS: usize = 16;
@@ -69,7 +69,7 @@ pub struct SweepPosition {
 
 /// The position within a database, which all sweeps share.
 #[derive(Debug, Default, Clone, Copy)]
-pub(in crate::keyspace) struct Lap {
+pub(crate) struct Lap {
     cursor: u64,
     /// The pending bytes of the entries that it has passed.
     left_bytes: i64,

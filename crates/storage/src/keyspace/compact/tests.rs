@@ -7,6 +7,7 @@ use tsubame_types::set::Set;
 
 use super::*;
 use crate::keyspace::{FromConfig, Obj, ValueRef};
+use crate::object::{CompressionStats, Template};
 use crate::rdb::{self, Encoder, Format};
 
 fn payload(entry: &Entry) -> Vec<u8> {

@@ -1,0 +1,169 @@
+//! Active expiry: each worker deletes the expired keys of the shards assigned to it, in small
+//! steps.
+//!
+//! There is no index of expiry times. The store keeps a lower bound of the expiry times for each
+//! shard, and each table keeps one for each segment (a group of buckets). A sweep skips the shards
+//! and segments in which nothing is due.
+use tsubame_config::KeyEvent;
+
+use crate::feed::BATCH_BYTES;
+use crate::key::Key;
+use crate::keyspace::changes::hook::Change;
+use crate::keyspace::layout::db::TableId;
+use crate::keyspace::layout::shard_data::ShardData;
+use crate::keyspace::tiering::cold_expiries::ColdExpiries;
+use crate::keyspace::view::Keyspace;
+
+/// How a lookup treats an expired key or hash field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExpiryPolicy {
+    /// It is deleted.
+    Delete,
+    /// It is reported as missing, but only a write deletes it. Used during `CLIENT PAUSE` and in
+    /// `import-mode`, for example.
+    Hide,
+    /// It stays visible until it is deleted explicitly. Used for `CLIENT IMPORT-SOURCE` clients and
+    /// when replaying a log, which contains an explicit deletion for every expiry.
+    Ignore,
+}
+
+impl ExpiryPolicy {
+    /// Returns the time, in Unix milliseconds, up to which expiry times count as elapsed.
+    #[inline]
+    pub fn expiry_cutoff_ms(self, now_ms: u64) -> u64 {
+        if self == Self::Ignore { 0 } else { now_ms }
+    }
+}
+
+/// Number of entries that one step examines.
+const STEP_ENTRIES: usize = 400;
+
+/// The position of active expiry in a shard. The sweeps of keys and of fields restart
+/// independently.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ExpireCursor {
+    keys: KeyCursor,
+    /// The first database that may have expired hash fields.
+    pub(crate) fields_db: u16,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct KeyCursor {
+    db: u16,
+    table: TableId,
+    position: u64,
+}
+
+/// The result of one step of active expiry.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SweepResult {
+    /// A full pass over the shard is complete.
+    pub finished: bool,
+    /// Number of keys deleted, and of hashes that lost fields.
+    pub expired: VolatileCounts,
+    /// The counts that remain in the shard. Set only if `finished` is `true`.
+    pub remaining: VolatileCounts,
+}
+
+/// Numbers of keys with an expiry time, and of hashes with expiring fields.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct VolatileCounts {
+    pub keys: usize,
+    pub hashes: usize,
+}
+
+impl std::ops::AddAssign for VolatileCounts {
+    fn add_assign(&mut self, other: Self) {
+        self.keys += other.keys;
+        self.hashes += other.hashes;
+    }
+}
+
+impl Keyspace<'_> {
+    /// Runs one step of active expiry in a latched shard.
+    /// Keys whose values must be read first stay, and are added to `cold` while that has room.
+    pub fn active_expire_step(&mut self, shard: usize, cold: &mut ColdExpiries) -> SweepResult {
+        let hashes = self.sweep_fields_step(shard);
+        let (ended, keys) = self.sweep_keys_step(shard, cold);
+        let mut result = SweepResult {
+            finished: ended && hashes == 0,
+            expired: VolatileCounts { keys, hashes },
+            remaining: VolatileCounts::default(),
+        };
+        if result.finished {
+            let data = self.shard(shard);
+            self.store.set_min_expiry(shard, data.min_expiry().unwrap_or(u64::MAX));
+            for db in data.dbs().values() {
+                result.remaining +=
+                    VolatileCounts { keys: db.expires(), hashes: db.volatile_hashes() };
+            }
+        }
+        result
+    }
+
+    /// Deletes some expired keys. Returns whether the pass is complete, and the number of keys
+    /// deleted.
+    fn sweep_keys_step(&mut self, shard: usize, cold: &mut ColdExpiries) -> (bool, usize) {
+        let (now_ms, store) = (self.now_ms, self.store);
+        let is_importing = |table| store.is_table_importing(shard, table);
+        let data = self.shard_mut(shard);
+        let Some(start @ KeyCursor { db, table, position }) = next_due_table(data, now_ms) else {
+            data.expire_cursor.keys = KeyCursor::default();
+            return (true, 0);
+        };
+        let mut removed = Vec::new();
+        let position = match is_importing(table) {
+            true => 0,
+            false => {
+                data.db_mut(db).sweep_expired(table, now_ms, position, STEP_ENTRIES, |entry| {
+                    removed.push(entry);
+                })
+            }
+        };
+        let table = table + usize::from(position == 0);
+        data.expire_cursor.keys = KeyCursor { db, table, position };
+        let (mut count, lazy) = (0, self.store.config.lazyfree_lazy_expire.get());
+        for entry in removed {
+            let key = Key::new(entry.key_bytes());
+            if self.is_in_other_transaction(key.id()) {
+                self.restore_entry(db, entry);
+                continue;
+            } else if self.effects.log.feed.len() > BATCH_BYTES {
+                // The records of a whole step may not fit in an outbox, so the next step continues here.
+                self.restore_entry(db, entry);
+                self.shard_mut(shard).expire_cursor.keys = start;
+                continue;
+            } else if self.must_load_for_expiry(db, &key, &entry) {
+                if cold.is_full() {
+                    self.shard_mut(shard).expire_cursor.keys = start;
+                }
+                cold.add(store, db, &entry);
+                self.restore_entry(db, entry);
+                continue;
+            }
+            count += 1;
+            self.before_document_write(db, &key, Some(&entry));
+            store.record_expired(key.hash, now_ms);
+            self.stats.expired_keys.add(1);
+            self.with_db(db).record(&key, Change::departure(KeyEvent::Expired, &entry));
+            self.propagate_deletion(db, &key, lazy);
+            self.effects.log.end_transaction();
+            self.free_entry(entry, lazy, "expire-del");
+        }
+        (false, count)
+    }
+}
+
+/// Returns the first position, from the shard's cursor on, in a table that may have expired keys.
+fn next_due_table(data: &ShardData, now_ms: u64) -> Option<KeyCursor> {
+    let from = data.expire_cursor.keys;
+    let mut dbs = data.dbs().iter_from(from.db).filter(|(_, shard_db)| shard_db.expires() > 0);
+    dbs.find_map(|(db, shard_db)| {
+        let first = if db == from.db { from.table } else { 0 };
+        let mut tables = shard_db.tables().iter().enumerate().skip(first);
+        let (table, _) =
+            tables.find(|(_, it)| it.min_expiry_ms().is_some_and(|at| at <= now_ms))?;
+        let position = if (db, table) == (from.db, from.table) { from.position } else { 0 };
+        Some(KeyCursor { db, table, position })
+    })
+}

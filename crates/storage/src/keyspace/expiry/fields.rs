@@ -1,0 +1,365 @@
+//! Expiry of hash fields and set members. The index treats a set like a hash, and its members like
+//! fields.
+//!
+//! Each [`Db`] has an index of the hashes with expiring fields. It maps each key to a lower bound
+//! of the expiry times of its fields. Setting a field TTL or inserting such a hash updates the
+//! index. The index is only a hint: a stale entry is corrected when it becomes due.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tsubame_base::sys::defrag::Defrag;
+use tsubame_config::KeyEvent;
+use tsubame_types::blob::Field;
+use tsubame_types::hash::Hash;
+use tsubame_types::set::Set;
+use tsubame_types::table::{DefragCursor, Table, hash_bytes};
+
+use crate::key::Key;
+use crate::keyspace::changes::hook::{Change, Removed};
+use crate::keyspace::layout::db::Db;
+use crate::keyspace::view::Keyspace;
+use crate::object::entry::{Entry, into_obj_mut, into_typed_mut};
+use crate::object::obj::{Obj, ObjType};
+
+/// Limits for one step: the hashes examined, and the fields examined per hash.
+const STEP_HASHES: usize = 20;
+const STEP_FIELDS: usize = 400;
+
+static HAS_BEEN_USED: AtomicBool = AtomicBool::new(false);
+static HAS_BEEN_USED_FOR_SETS: AtomicBool = AtomicBool::new(false);
+
+/// Returns `false` if no hash field or set member in this process has ever had a TTL.
+pub fn may_have_field_ttls() -> bool {
+    HAS_BEEN_USED.load(Ordering::Relaxed)
+}
+
+/// Returns `false` if no set member in this process has ever had a TTL.
+#[inline]
+pub fn may_have_member_ttls() -> bool {
+    HAS_BEEN_USED_FOR_SETS.load(Ordering::SeqCst)
+}
+
+fn note_member_ttl() {
+    if !may_have_member_ttls() {
+        HAS_BEEN_USED_FOR_SETS.store(true, Ordering::SeqCst);
+    }
+}
+
+/// The index. Each key is stored as a [`Field`] with an expiry time and an empty value.
+#[derive(Default)]
+pub(crate) struct FieldExpiryIndex(Table<Field>);
+
+impl FieldExpiryIndex {
+    /// Lowers the recorded bound for `key` to `at`, adding the key if necessary.
+    fn record(&mut self, key: &Key<'_>, at: u64) {
+        if let Some(mut indexed) = self.0.find_mut(key.hash, key.bytes) {
+            if indexed.expires_at_ms().is_none_or(|before| at < before) {
+                indexed.set_expiry(Some(at));
+                indexed.record_expiry(at);
+            }
+            return;
+        }
+        if !may_have_field_ttls() {
+            HAS_BEEN_USED.store(true, Ordering::Relaxed);
+        }
+        self.0.insert_unique(key.hash, Field::new(key.bytes, b"", Some(at)));
+    }
+
+    /// Indexes a new entry if it is a hash with expiring fields. Returns a lower bound of their
+    /// expiry times.
+    #[inline]
+    pub(crate) fn on_insert(&mut self, key: &Key<'_>, entry: &Entry) -> Option<u64> {
+        let at = entry.min_field_expiry_ms()?;
+        if entry.kind() == ObjType::Set {
+            note_member_ttl();
+        }
+        self.record(key, at);
+        Some(at)
+    }
+
+    /// Removes a hash that has no expiring fields left.
+    fn remove(&mut self, key: &Key<'_>) {
+        self.0.remove(key.hash, key.bytes);
+    }
+
+    /// Updates the index for a removed entry.
+    #[inline]
+    pub(crate) fn on_remove(&mut self, entry: &Entry) {
+        if entry.min_field_expiry_ms().is_some() {
+            self.0.remove(hash_bytes(entry.key_bytes()), entry.key_bytes());
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn min_expiry(&self) -> Option<u64> {
+        self.0.min_expiry_ms()
+    }
+
+    /// See [`Table::defragment`].
+    pub(crate) fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut DefragCursor) -> bool {
+        self.0.defragment(defrag, cursor, Field::defragment)
+    }
+
+    /// Removes and returns some of the keys that are due.
+    fn take_due(&mut self, now_ms: u64) -> Vec<Field> {
+        let mut due = Vec::new();
+        self.0.sweep_expired(now_ms, STEP_HASHES, 0, |key| due.push(key));
+        due
+    }
+}
+
+impl Entry {
+    /// Returns `false` if no field or member has expired after `since_ms` and by `now_ms`, not
+    /// counting deleted ones. A large or compact value is judged by its earliest expiry time. If that
+    /// precedes `since_ms`, active expiry is about to change the value, or the time is a stale bound.
+    #[inline]
+    pub fn may_have_lost_element(&self, since_ms: u64, now_ms: u64) -> bool {
+        let is_lost = |expiry: Option<u64>| expiry.is_some_and(|at| since_ms < at && at <= now_ms);
+        self.min_field_expiry_ms().is_some_and(|at| at <= now_ms)
+            && match self.obj() {
+                Some(Obj::Hash(hash)) if hash.len() <= STEP_FIELDS => {
+                    hash.iter_all().any(|(.., expiry)| is_lost(expiry))
+                }
+                Some(Obj::Set(set)) if set.len() <= STEP_FIELDS => {
+                    set.entries().any(|(_, expiry)| is_lost(expiry))
+                }
+                _ => is_lost(self.min_field_expiry_ms()),
+            }
+    }
+}
+
+impl Db {
+    /// Returns the number of hashes and sets with expiring elements.
+    pub fn volatile_hashes(&self) -> usize {
+        self.indexes.field_expiries.len()
+    }
+
+    /// Returns `true` if a value of this type has an element with a TTL. Unlike the count, this
+    /// ignores stale index entries.
+    pub fn has_element_ttls(&self, kind: ObjType) -> bool {
+        self.indexes.field_expiries.0.iter().any(|indexed| {
+            let entry = self.find(&Key::new(indexed.name()));
+            entry.is_some_and(|entry| entry.kind() == kind && entry.min_field_expiry_ms().is_some())
+        })
+    }
+}
+
+impl Keyspace<'_> {
+    /// Records that a field of the hash at `key` expires at `at`.
+    pub fn record_field_expiry(&mut self, key: &Key<'_>, at: u64) {
+        let db = self.db;
+        self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at);
+        self.record_expiry(key, at);
+    }
+
+    /// Records that a member of the set at `key` expires at `at`.
+    pub fn record_member_expiry(&mut self, key: &Key<'_>, at: u64) {
+        note_member_ttl();
+        self.record_field_expiry(key, at);
+    }
+
+    /// Returns the length of the set at `key` if some of its members may have expired.
+    #[inline]
+    pub fn len_of_due_set(&self, key: &Key<'_>) -> Option<usize> {
+        if !may_have_member_ttls() {
+            return None;
+        }
+        match self.db_for_key(self.db, key).find(key)?.obj()? {
+            Obj::Set(set) if set.may_have_expired(self.expiry_cutoff_ms()) => Some(set.len()),
+            _ => None,
+        }
+    }
+
+    /// Deletes those of the named members that have expired. A replica sees a member until its
+    /// deletion is propagated, so this must precede a write that depends on these members.
+    pub fn expire_members<'n>(&mut self, key: &Key<'_>, names: impl Iterator<Item = &'n [u8]>) {
+        self.expire_members_with(key, |set, now_ms, expired| {
+            for name in names {
+                if set.expiry(name).flatten().is_some_and(|at| at <= now_ms) {
+                    set.remove(name);
+                    expired.push(name.into());
+                }
+            }
+        });
+    }
+
+    /// Like [`Keyspace::expire_members`], for a write that depends on all members.
+    pub fn expire_all_members(&mut self, key: &Key<'_>) {
+        let mut next = self.is_logged().then_some(0);
+        while let Some(cursor) = next.take() {
+            self.expire_members_with(key, |set, now_ms, expired| {
+                let sweep =
+                    set.sweep_expired(now_ms, STEP_FIELDS, cursor, |it| expired.push(it.into()));
+                next = (sweep.cursor != 0).then_some(sweep.cursor);
+            });
+        }
+    }
+
+    /// Calls `remove` if the key holds a set that is due, and reports the members that it lists.
+    fn expire_members_with(
+        &mut self,
+        key: &Key<'_>,
+        remove: impl FnOnce(&mut Set, u64, &mut Vec<Box<[u8]>>),
+    ) {
+        if self.len_of_due_set(key).is_none() {
+            return;
+        }
+        let (now_ms, mut expired) = (self.now_ms, Vec::new());
+        let Ok(Some(set)) = self.write_no_touch::<Set>(key) else { return };
+        remove(set, now_ms, &mut expired);
+        let is_empty = set.is_empty();
+        if !set.is_volatile() {
+            self.clear_field_expiry(key);
+        }
+        if !expired.is_empty() {
+            let mut ks = self.with_db(self.db);
+            ks.writer_id = 0;
+            ks.report_expired(key, ObjType::Set, &expired, is_empty);
+        }
+    }
+
+    /// Deletes the expired fields of a hash that a feed covers. A write could otherwise replace one
+    /// before its value has been reported.
+    #[inline(never)]
+    pub(crate) fn expire_fields_for_feeds(&mut self, key: &Key<'_>) {
+        let (db, now_ms) = (self.db, self.expiry_cutoff_ms());
+        let is_due = |entry: &Entry| {
+            entry.min_field_expiry_ms().is_some_and(|at| at <= now_ms)
+                && entry.kind() == ObjType::Hash
+        };
+        if !may_have_field_ttls()
+            || !self.db_for_key(db, key).find(key).is_some_and(|entry| is_due(&entry))
+            || !self.is_covered_by_feed(key)
+        {
+            return;
+        }
+        let Some(Ok(hash)) = self.find_live_mut(key).map(into_typed_mut::<Hash>) else { return };
+        let (mut fields, mut next) = (Vec::new(), Some(0));
+        while let Some(cursor) = next {
+            let sweep = hash.sweep_expired(now_ms, STEP_FIELDS, cursor, |it| fields.push(it));
+            next = (sweep.cursor != 0).then_some(sweep.cursor);
+        }
+        let (is_empty, is_volatile) = (hash.is_empty(), hash.volatile_len() > 0);
+        if !is_volatile {
+            self.clear_field_expiry(key);
+        }
+        if !fields.is_empty() {
+            let names = Vec::from_iter(fields.iter().map(|field| field.name().into()));
+            let mut ks = self.with_db(db);
+            ks.writer_id = 0;
+            ks.capture_expired_fields(key, &fields);
+            ks.report_expired(key, ObjType::Hash, &names, is_empty);
+        }
+    }
+
+    /// Records that the hash at `key` has no expiring fields left.
+    pub fn clear_field_expiry(&mut self, key: &Key<'_>) {
+        let db = self.db;
+        self.db_for_key_mut(db, key).indexes.field_expiries.remove(key);
+    }
+
+    /// Deletes some expired fields in a latched shard. Returns the number of hashes processed, or 0
+    /// if none is due.
+    pub(crate) fn sweep_fields_step(&mut self, shard: usize) -> usize {
+        let now_ms = self.now_ms;
+        let is_due =
+            |db: &Db| db.indexes.field_expiries.min_expiry().is_some_and(|at| at <= now_ms);
+        loop {
+            let data = self.shard_mut(shard);
+            let next = data.dbs().iter_from(data.expire_cursor.fields_db).find(|db| is_due(db.1));
+            let Some((db, _)) = next else {
+                data.expire_cursor.fields_db = 0;
+                return 0;
+            };
+            let due = data.db_mut(db).indexes.field_expiries.take_due(now_ms);
+            data.expire_cursor.fields_db = db + u16::from(due.is_empty());
+            for key in &due {
+                self.expire_fields(db, &Key::new(key.name()));
+            }
+            if !due.is_empty() {
+                return due.len();
+            }
+        }
+    }
+
+    /// Runs the write hook for expired elements that were removed, and propagates their deletion. The
+    /// caller has captured the fields of a hash.
+    fn report_expired(
+        &mut self,
+        key: &Key<'_>,
+        kind: ObjType,
+        names: &[Box<[u8]>],
+        is_empty: bool,
+    ) {
+        let (event, command) = match kind {
+            ObjType::Set => (KeyEvent::Sexpired, "SREM"),
+            _ => (KeyEvent::Hexpired, "HDEL"),
+        };
+        let mut subkeys = self.subkeys(event.class());
+        names.iter().for_each(|name| subkeys.push(name));
+        self.store.record_expired(key.hash, self.now_ms);
+        self.stats.expired_fields.add(names.len() as u64);
+        self.record(
+            key,
+            Change { event, count: 0, removed: Removed::ExpiredElements { is_empty } },
+        );
+        self.attach_subkeys(key, event, subkeys);
+        if self.is_logged() {
+            let names = names.iter().map(|name| &**name);
+            self.effects.log.push_with(self.db, |w| w.arg(command).arg(key.bytes).args(names));
+        }
+        if is_empty {
+            self.propagate_deletion(self.db, key, self.store.config.lazyfree_lazy_expire.get());
+        }
+    }
+
+    fn expire_fields(&mut self, db: u16, key: &Key<'_>) {
+        let (now_ms, is_logged) = (self.now_ms, self.effects.log.is_enabled);
+        let has_expired = |entry: &Entry| entry.expires_at_ms().is_some_and(|at| at <= now_ms);
+        // The source node of an importing slot expires its fields. A feed reports those of an expired
+        // key with that key.
+        if self.store.importing.contains(key.slot)
+            || self.store.config.change_feed.may_cover(key.bytes)
+                && self.db_for_key(db, key).find(key).is_some_and(|entry| has_expired(&entry))
+        {
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + 1000);
+            return;
+        }
+        if self.is_in_other_transaction(key.id()) {
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + 1);
+            return;
+        }
+        self.before_document_write(db, key, None);
+        let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key) else { return };
+        if entry.min_field_expiry_ms().is_some() {
+            entry.expand();
+        }
+        let (mut expired, mut fields) = (Vec::new(), Vec::new());
+        let (kind, is_empty, earliest) = match into_obj_mut(entry) {
+            Some(Obj::Hash(hash)) => {
+                hash.sweep_expired(now_ms, STEP_FIELDS, 0, |field| fields.push(field));
+                expired.extend(fields.iter().map(|field| field.name().into()));
+                (ObjType::Hash, hash.is_empty(), hash.min_expiry_ms())
+            }
+            Some(Obj::Set(set)) => {
+                set.sweep_expired(now_ms, STEP_FIELDS, 0, |member| expired.push(member.into()));
+                (ObjType::Set, set.is_empty(), set.min_expiry_ms())
+            }
+            _ => return,
+        };
+        if !expired.is_empty() {
+            let mut ks = self.with_db(db);
+            ks.capture_expired_fields(key, &fields);
+            ks.report_expired(key, kind, &expired, is_empty);
+            if is_logged {
+                self.effects.log.end_transaction();
+            }
+        }
+        if let Some(at) = earliest {
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at);
+        }
+    }
+}

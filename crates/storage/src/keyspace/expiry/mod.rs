@@ -1,0 +1,6 @@
+//! Expiry of keys, hash fields and set members.
+
+pub(super) mod expire;
+pub(super) mod fields;
+pub(super) mod recent_expiries;
+pub(super) mod replica_keys;

@@ -1,0 +1,277 @@
+//! What whole-keyspace commands can know without visiting the shards: the committed key counts of
+//! each database, and the shards that may have keys. See `docs/internals/key-totals.md`.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+use tsubame_base::shard::{SHARDS_MAX, ShardSet};
+
+use crate::keyspace::view::Keyspace;
+
+/// Databases whose numbers are equal modulo this share a set of occupied shards.
+pub(crate) const DB_CLASSES: u16 = 16;
+
+thread_local! {
+    static UNPUBLISHED: RefCell<CountChanges> = const { RefCell::new(CountChanges::NONE) };
+}
+
+/// The totals of a store.
+#[derive(Debug)]
+pub struct KeyTotals {
+    /// For each database, all keys and those with an expiry time.
+    counts: Box<[[AtomicI64; 2]]>,
+    /// For each database, its memory and its pending bytes. Neither waits for a commit.
+    memory: Box<[[AtomicI64; 2]]>,
+    /// Like `counts` for the keys that `BLESS` protects, and their sum. These do not wait either.
+    blessed: Box<[[AtomicI64; 2]]>,
+    blessed_keys: AtomicI64,
+    /// The numbers of groups that have begun and ended. See [`KeyTotals::begin_group`].
+    groups: [AtomicU64; 2],
+    occupied: [ShardHints; DB_CLASSES as usize],
+    /// The shards that may have blocked clients.
+    pub blocking: ShardHints,
+}
+
+/// A superset of the shards with some property. A shard is added and removed under its latch.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub struct ShardHints([AtomicU64; SHARDS_MAX / 64]);
+
+/// The changes to the key counts that the running work of a thread has not committed yet.
+#[derive(Debug)]
+#[must_use = "the totals depend on these changes"]
+pub struct CountChanges {
+    /// The database that was changed last, and its change.
+    db: u16,
+    delta: [i64; 2],
+    others: BTreeMap<u16, [i64; 2]>,
+}
+
+impl KeyTotals {
+    pub(crate) fn new(databases: u16) -> Self {
+        let (blessed_keys, groups, occupied, blocking) = Default::default();
+        let zeros = || (0..databases).map(|_| Default::default()).collect();
+        Self {
+            counts: zeros(),
+            memory: zeros(),
+            blessed: zeros(),
+            blessed_keys,
+            groups,
+            occupied,
+            blocking,
+        }
+    }
+
+    /// Returns the committed number of keys in a database, or of those with an expiry time.
+    #[inline]
+    pub fn get(&self, db: u16, volatile: bool) -> usize {
+        self.counts[usize::from(db)][usize::from(volatile)].load(Ordering::SeqCst).max(0) as usize
+    }
+
+    /// Returns the bytes of the keys and values of a database, or 0 unless `database-limits` is set.
+    #[inline]
+    pub fn memory(&self, db: u16) -> u64 {
+        self.memory[usize::from(db)][0].load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Returns the part of [`KeyTotals::memory`] that compaction has not tried yet.
+    #[inline]
+    pub fn pending_bytes(&self, db: u16) -> u64 {
+        self.memory[usize::from(db)][1].load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Returns the number of keys in all databases that `BLESS` protects.
+    #[inline]
+    pub fn blessed_keys(&self) -> u64 {
+        self.blessed_keys.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Returns `true` if a database has keys, or keys with an expiry time, that are not blessed.
+    pub(crate) fn has_unblessed(&self, db: u16, volatile: bool) -> bool {
+        self.get(db, volatile) as i64
+            > self.blessed[usize::from(db)][usize::from(volatile)].load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add_blessed(&self, db: u16, [keys, volatile]: [i64; 2]) {
+        let [all_total, volatile_total] = &self.blessed[usize::from(db)];
+        for (total, delta) in
+            [(all_total, keys), (volatile_total, volatile), (&self.blessed_keys, keys)]
+        {
+            total.fetch_add(delta, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn add_memory(&self, db: u16, delta: [i64; 2]) {
+        for (total, delta) in self.memory[usize::from(db)].iter().zip(delta) {
+            if delta != 0 {
+                total.fetch_add(delta, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Returns the number of keys in a database, or `None` during a group.
+    pub(crate) fn get_between_groups(&self, db: u16) -> Option<usize> {
+        let (ended, len) = (self.groups[1].load(Ordering::SeqCst), self.get(db, false));
+        (self.groups[0].load(Ordering::SeqCst) == ended).then_some(len)
+    }
+
+    /// Starts a *group* of changes to the totals, which exact readers must see all or none of.
+    pub fn begin_group(&self) {
+        self.groups[0].fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub fn end_group(&self) {
+        self.groups[1].fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Returns the shards that may have keys of a database.
+    #[inline]
+    pub fn occupied(&self, db: u16) -> &ShardHints {
+        &self.occupied[usize::from(db % DB_CLASSES)]
+    }
+
+    /// Commits the changes of this thread. Their keys must still be latched or locked.
+    #[inline]
+    pub fn publish(&self) {
+        if UNPUBLISHED.with_borrow(|it| it.delta != [0; 2] || !it.others.is_empty()) {
+            self.publish_changes();
+        }
+    }
+
+    fn publish_changes(&self) {
+        let add = |(db, delta): (u16, [i64; 2])| {
+            for (count, delta) in self.counts[usize::from(db)].iter().zip(delta) {
+                if delta != 0 {
+                    count.fetch_add(delta, Ordering::SeqCst);
+                }
+            }
+        };
+        UNPUBLISHED.with_borrow_mut(|changes| {
+            let last = (changes.db, std::mem::take(&mut changes.delta));
+            if changes.others.is_empty() {
+                return add(last);
+            }
+            self.begin_group();
+            std::mem::take(&mut changes.others).into_iter().chain([last]).for_each(add);
+            self.end_group();
+        });
+    }
+
+    /// Records a change to the counts of a database in a latched shard.
+    #[inline]
+    pub(crate) fn record(&self, shard: usize, db: u16, delta: [i64; 2]) {
+        if delta[0] > 0 {
+            self.occupied(db).insert(shard);
+        }
+        UNPUBLISHED.with_borrow_mut(|changes| changes.add(db, delta));
+    }
+}
+
+impl ShardHints {
+    #[inline]
+    pub fn insert(&self, shard: usize) {
+        // Most calls only read the shared cache line.
+        if self.0[shard / 64].load(Ordering::Relaxed) >> (shard % 64) & 1 == 0 {
+            self.0[shard / 64].fetch_or(1 << (shard % 64), Ordering::Relaxed);
+        }
+    }
+
+    pub fn remove(&self, shard: usize) {
+        self.0[shard / 64].fetch_and(!(1 << (shard % 64)), Ordering::Relaxed);
+    }
+
+    pub fn load(&self) -> ShardSet {
+        ShardSet::from_words(self.0.each_ref().map(|word| word.load(Ordering::Relaxed)))
+    }
+
+    /// Returns the first shard from `start` on.
+    pub fn next(&self, start: usize) -> Option<usize> {
+        (start / 64..self.0.len()).find_map(|index| {
+            let mask = u64::MAX << start.saturating_sub(index * 64);
+            let word = self.0[index].load(Ordering::Relaxed) & mask;
+            (word != 0).then(|| index * 64 + word.trailing_zeros() as usize)
+        })
+    }
+}
+
+impl CountChanges {
+    const NONE: Self = Self { db: 0, delta: [0; 2], others: BTreeMap::new() };
+
+    /// Takes the changes away from this thread, so that other work does not commit them.
+    pub fn suspend() -> Self {
+        UNPUBLISHED.replace(Self::NONE)
+    }
+
+    /// Reverses [`CountChanges::suspend`].
+    pub fn resume(self) {
+        let other = UNPUBLISHED.replace(self);
+        for (db, delta) in other.others.into_iter().chain([(other.db, other.delta)]) {
+            UNPUBLISHED.with_borrow_mut(|changes| changes.add(db, delta));
+        }
+    }
+
+    #[inline]
+    fn add(&mut self, db: u16, delta: [i64; 2]) {
+        if db != self.db {
+            self.select(db);
+        }
+        self.delta = [self.delta[0] + delta[0], self.delta[1] + delta[1]];
+    }
+
+    #[cold]
+    fn select(&mut self, db: u16) {
+        if self.delta != [0; 2] {
+            self.others.insert(self.db, self.delta);
+        }
+        (self.db, self.delta) = (db, self.others.remove(&db).unwrap_or_default());
+    }
+}
+
+impl Keyspace<'_> {
+    /// Returns the shards that may have keys of a database.
+    pub fn occupied_shards(&self, db: u16) -> ShardSet {
+        self.store.totals.occupied(db).load()
+    }
+
+    /// Removes a latched shard from the occupied ones if it has no keys there. Deletions leave that
+    /// to the next reader, because a small database would otherwise change the set at every write.
+    pub fn forget_if_empty(&mut self, shard: usize, db: u16) {
+        let dbs = &mut self.shard_mut(shard).dbs;
+        if dbs.get(db).is_empty()
+            && dbs.iter().all(|(other, it)| other % DB_CLASSES != db % DB_CLASSES || it.is_empty())
+        {
+            dbs.free_unused();
+            self.store.totals.occupied(db).remove(shard);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suspended_changes_are_not_published() {
+        let totals = KeyTotals::new(3);
+        let counts = || [0, 1, 2].map(|db| totals.get(db, false));
+        [0, 2, 0].into_iter().for_each(|db| totals.record(0, db, [1, 0]));
+        let suspended = CountChanges::suspend();
+        totals.record(0, 1, [5, 0]);
+        totals.publish();
+        assert_eq!(counts(), [0, 5, 0]);
+        suspended.resume();
+        totals.publish();
+        assert_eq!(counts(), [2, 5, 1]);
+    }
+
+    #[test]
+    fn next_hint_is_found_from_every_start() {
+        let (hints, shards) = (ShardHints::default(), [0, 63, 64, 700, SHARDS_MAX - 1]);
+        shards.into_iter().for_each(|shard| hints.insert(shard));
+        assert!(hints.load().iter().eq(shards));
+        for start in 0..=SHARDS_MAX {
+            assert_eq!(hints.next(start), shards.into_iter().find(|shard| *shard >= start));
+        }
+    }
+}

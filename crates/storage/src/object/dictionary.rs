@@ -1,0 +1,115 @@
+//! Trained Zstandard dictionaries.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use tsubame_types::codec;
+use zstd::zstd_safe::{CDict, DDict};
+
+/// Level 3 saves 4% more than level 1. Below this memory limit, its larger tables take more than that.
+const LEVEL_3_LIMIT_BYTES_MIN: u64 = 10 << 20;
+const DICTIONARY_BYTES_MAX: usize = 64 << 10;
+
+/// A replaced dictionary with fewer values costs more memory than it is worth.
+const OBSOLETE_VALUES_MAX: i64 = 4096;
+
+/// Limits the attempts for values that only their own dictionary compresses well.
+const MOVES_MAX: i64 = 4 * OBSOLETE_VALUES_MAX;
+
+/// What is needed to decompress values. Each of them holds a reference.
+pub(crate) struct Dictionary {
+    prepared: DDict<'static>,
+    pub(crate) values: AtomicI64,
+    /// Those of the values that are hashes.
+    pub(crate) hashes: AtomicI64,
+    /// The original size of the values minus that of their payloads.
+    pub(crate) saved_bytes: AtomicI64,
+    is_replaced: AtomicBool,
+    /// The sweeps have been asked to move the remaining values.
+    pub(crate) is_retiring: AtomicBool,
+    /// The attempts to move a value to a newer dictionary.
+    moves: AtomicI64,
+}
+
+/// The current dictionary, prepared for compression too.
+pub(crate) struct Codec {
+    prepared: CDict<'static>,
+    pub(crate) dictionary: Arc<Dictionary>,
+}
+
+impl Dictionary {
+    /// Fills `text`, which must have the original length.
+    pub(crate) fn decompress(&self, payload: &[u8], text: &mut [u8]) {
+        codec::decompress_with(&self.prepared, payload, text);
+    }
+
+    /// Counts a value that was created (1) or dropped (-1).
+    pub(crate) fn count(&self, sign: i64, payload: &[u8], is_hash: bool) {
+        let saved_bytes = codec::original_len(payload) as i64 - payload.len() as i64;
+        self.values.fetch_add(sign, Ordering::Relaxed);
+        self.saved_bytes.fetch_add(sign * saved_bytes, Ordering::Relaxed);
+        if is_hash {
+            self.hashes.fetch_add(sign, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns `true` if the remaining values should move to the current dictionary.
+    pub(crate) fn is_obsolete(&self) -> bool {
+        self.is_replaced.load(Ordering::Relaxed)
+            && self.values.load(Ordering::Relaxed) < OBSOLETE_VALUES_MAX
+            && self.moves.load(Ordering::Relaxed) < MOVES_MAX
+    }
+
+    /// Counts an attempt to move a value. Returns the bytes by which the value may grow.
+    pub(crate) fn start_move(&self) -> usize {
+        self.moves.fetch_add(1, Ordering::Relaxed);
+        self.heap_bytes() / (self.values.load(Ordering::Relaxed).max(0) as usize + 64)
+    }
+
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.prepared.sizeof()
+    }
+}
+
+impl Codec {
+    /// Trains a dictionary on the concatenated `samples` with these lengths. That takes about
+    /// 15 ms for each megabyte.
+    pub(crate) fn train(samples: &[u8], lens: &[usize], memory_limit: u64) -> Self {
+        let level = if (1..LEVEL_3_LIMIT_BYTES_MIN).contains(&memory_limit) { 1 } else { 3 };
+        let content =
+            codec::train_dictionary(samples, lens, DICTIONARY_BYTES_MAX.min(samples.len() / 8));
+        let dictionary = Arc::new(Dictionary {
+            prepared: DDict::create(&content),
+            values: AtomicI64::new(0),
+            saved_bytes: AtomicI64::new(0),
+            is_replaced: AtomicBool::new(false),
+            hashes: AtomicI64::new(0),
+            is_retiring: AtomicBool::new(false),
+            moves: AtomicI64::new(0),
+        });
+        Self { prepared: CDict::create(&content, level), dictionary }
+    }
+
+    /// Replaces the contents of `payload`. Returns `false` if compression fails.
+    pub(crate) fn compress(&self, text: &[u8], payload: &mut Vec<u8>) -> bool {
+        codec::compress_with(&self.prepared, text, payload)
+    }
+
+    /// Returns the memory that the codec needs besides its dictionary.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.prepared.sizeof()
+    }
+}
+
+impl Drop for Codec {
+    fn drop(&mut self) {
+        self.dictionary.is_replaced.store(true, Ordering::Relaxed);
+    }
+}
+
+impl fmt::Debug for Codec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Codec({:?} values)", self.dictionary.values)
+    }
+}

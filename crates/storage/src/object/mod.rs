@@ -1,0 +1,29 @@
+//! One key with its value: the layout of an entry, the value types, and their compact forms.
+//!
+//! This module does not know about tables, shards or files.
+
+mod dictionary;
+pub(crate) mod entry;
+mod labels;
+pub(crate) mod limits;
+pub(crate) mod obj;
+pub(crate) mod str_ref;
+mod template;
+mod training;
+pub(crate) mod usage;
+pub mod value;
+
+pub(crate) use dictionary::Dictionary;
+pub use entry::{
+    EMBEDDED_BYTES_MAX, Entry, Expanded, Expansions, HashRef, KeyRef, Occasion, ValueRef,
+    pending_list_bytes,
+};
+pub use labels::Labels;
+pub use limits::FromConfig;
+pub use obj::{Obj, ObjType, Typed, WrongType};
+pub use str_ref::StrRef;
+pub(crate) use template::Template;
+pub use template::TemplateStats;
+pub(crate) use training::{Attempt, Dictionaries};
+pub use training::{CompressionStats, Compressor, Urgency};
+pub use usage::Usage;
