@@ -62,7 +62,7 @@ pub struct Usage {
     pub used: u64,
     /// An upper bound for the size of the values that compaction has not tried.
     pub pending: u64,
-    /// The part of `pending` that commands have recently decompressed.
+    /// About the pending bytes that commands have recently decompressed, in any database.
     pub decompressed: u64,
     /// Compression would first add a dictionary to `used`.
     pub needs_dictionary: bool,

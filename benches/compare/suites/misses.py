@@ -38,6 +38,8 @@ WORKLOADS = {
     "Zipf": lambda rng, index, count: skewed(rng, count),
     "Zipf with scans": lambda rng, index, count:
         count + index if 20 * index // count % 4 == 2 else skewed(rng, count // 8),
+    "Zipf with keys that are used once": lambda rng, index, count:
+        count + index if index % 4 == 0 else skewed(rng, count // 8),
     "Changing popularity": lambda rng, index, count:
         5 * index // count * count + skewed(rng, count // 16),
     "Keys that are read once, later": read_once_later,

@@ -126,6 +126,9 @@ impl Executor {
         let sweep = Sweep::Urgent { density_min, depth, only_db: db };
         let step = self.run_sweep_step(shard, &mut position, sweep, compressor);
         let step = step.unwrap_or(SweepStep { has_ended_shard: true, ..SweepStep::default() });
+        if takes_hot {
+            store.compaction.forget_decompressed(step.tried_bytes as u64);
+        }
         let state = self.urgent_sweep(db);
         state.record(step, position);
         if state.passed_shards == shard_count {

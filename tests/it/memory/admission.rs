@@ -106,3 +106,17 @@ fn frequent_keys_keep_their_counter_and_their_place_after_a_reload() {
     cache.write(10_000..10_000 + 2 * CAPACITY);
     assert_eq!(call(&mut cache.client, "OBJECT FREQ 1"), ":56");
 }
+
+/// Regression test: the first eviction allocated a ghost for each key, including those that must stay.
+#[test]
+#[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
+fn small_cache_beside_many_persistent_keys_keeps_its_size() {
+    let server = start("1", "volatile-lfu", &[]);
+    let mut cache = Cache { client: server.client(), _server: server };
+    call(&mut cache.client, "DEBUG POPULATE 400000");
+    cache.write(0..500);
+    set_maxmemory(&mut cache.client, 0);
+    cache.write(500..1000);
+    let kept = 1000 - cache.read(0..1000).len();
+    assert!((300..600).contains(&kept), "{kept}");
+}

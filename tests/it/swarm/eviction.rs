@@ -133,10 +133,15 @@ pub(super) fn check_compression(plan: &Plan, deployment: &Deployment<'_>, rng: &
 
 /// Turns a node into a cache that overflows: first without lookups, so that it stops compressing, and
 /// then with them. Meanwhile it saves and a new replica synchronizes. This deletes the keys of the workload.
-pub(super) fn check_full_cache(plan: &Plan, deployment: &Deployment<'_>, rng: &mut StdRng) {
+pub(super) fn check_full_cache(plan: &Plan, deployment: &mut Deployment<'_>, rng: &mut StdRng) {
     const BATCH: usize = 500;
     if plan.is_tiered() {
         return;
+    }
+    if plan.is_cluster() {
+        // A primary that has restarted waits for its replicas.
+        deployment.replicas().into_iter().for_each(|(replica, _)| deployment.start_again(replica));
+        deployment.wait_until_stable();
     }
     let (mut router, key) =
         (Router::new(&deployment.addresses()), |n| plan.key(0, &format!("page:{n}")));

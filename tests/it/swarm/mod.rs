@@ -108,7 +108,7 @@ fn run_seed(seed: u64) {
     checks::restart_from_files(&plan, &mut deployment, rng);
     search::check_flush(&plan, &mut deployment);
     if plan.has(Feature::Eviction) {
-        eviction::check_full_cache(&plan, &deployment, rng);
+        eviction::check_full_cache(&plan, &mut deployment, rng);
     }
     let (kept, sent) = (history.acknowledged(), history.outcomes.len());
     let (elapsed, failures) = (started.elapsed(), history.failures);

@@ -473,7 +473,7 @@ impl<'a> Keyspace<'a> {
                 stats.cold_hits.add(1);
             }
             // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
-            unsafe { found.record_access(|bits| access.after_access(bits)) };
+            unsafe { found.record_access(|bits| access.after_read(bits)) };
             // SAFETY: as above.
             let is_hot = found.is_compact() && unsafe { found.record_compact_read(self.now_ms) };
             if is_hot && self.is_worth_expanding() && self.may_expand_for_read() {

@@ -141,7 +141,20 @@ impl Dictionaries {
         urgency: Urgency,
         is_forced: bool,
     ) -> Compressor<'_> {
-        let state = self.state.lock();
+        self.compressor_for(&self.state.lock(), urgency, is_forced)
+    }
+
+    /// Returns a compressor for [`Urgency::Immediate`], unless that would have to wait for another thread.
+    pub(crate) fn try_compressor(self: &Arc<Self>, is_forced: bool) -> Option<Compressor<'_>> {
+        Some(self.compressor_for(&*self.state.try_lock()?, Urgency::Immediate, is_forced))
+    }
+
+    fn compressor_for<'a>(
+        self: &'a Arc<Self>,
+        state: &State,
+        urgency: Urgency,
+        is_forced: bool,
+    ) -> Compressor<'a> {
         Compressor {
             dictionaries: self,
             codec: state.codec.clone(),
@@ -368,9 +381,12 @@ impl Compressor<'_> {
 
 impl Drop for Compressor<'_> {
     fn drop(&mut self) {
-        if self.measured.0 > 0 {
+        // A sample of the measurements is enough.
+        if self.measured.0 > 0
+            && let Some(mut state) = self.dictionaries.state.try_lock()
+        {
             let window_bytes = if self.is_forced { FORCED_SAMPLES_BYTES.1 } else { WINDOW_BYTES };
-            self.dictionaries.state.lock().record(self.measured, window_bytes);
+            state.record(self.measured, window_bytes);
         }
     }
 }

@@ -51,6 +51,7 @@ impl Keyspace<'_> {
             let populated: SmallVec<[u16; 4]> =
                 in_range.filter(|(_, shard_db)| !shard_db.is_empty()).map(|(db, _)| db).collect();
             for db in populated {
+                self.shard_mut(shard).ghosts = None;
                 removed += self.shard(shard).db(db).len();
                 if self.effects.undo.is_active() {
                     let contents = self.shard_mut(shard).dbs.detach(db);
@@ -60,7 +61,7 @@ impl Keyspace<'_> {
                     self.effects.flushed.push(FlushedTables { tables, counts_in_stats: is_async });
                 }
             }
-            self.shard_mut(shard).free_unused();
+            self.shard_mut(shard).dbs.free_unused();
             classes.clone().for_each(|db| self.forget_if_empty(shard, db));
             self.wake_all(shard, |db| range.contains(&db));
         }

@@ -89,11 +89,17 @@ impl Compaction {
         DECOMPRESSED_BYTES.load(Ordering::Relaxed)
     }
 
+    /// Lowers that number, for example because values in use have been compressed again.
+    pub fn forget_decompressed(&self, bytes: u64) {
+        take_up_to(&DECOMPRESSED_BYTES, bytes);
+    }
+
     /// Lets that number decay within about the time after which a value is idle. One thread calls this
     /// `hz` times a second.
     pub fn tick(&self, hz: u64) {
-        let decay = self.decompressed_bytes().div_ceil(hz * u64::from(sweep::IDLE_S));
-        DECOMPRESSED_BYTES.fetch_sub(decay, Ordering::Relaxed);
+        let bytes = self.decompressed_bytes();
+        let deleted = bytes.saturating_sub(self.pending_bytes());
+        self.forget_decompressed(deleted.max(bytes.div_ceil(hz * u64::from(sweep::IDLE_S))));
         self.dictionaries.tick(self.is_forced, self.memory_limit());
     }
 
@@ -139,10 +145,8 @@ impl Compaction {
     /// Lets up to `bytes` of the growth that reads have caused count towards `maxmemory`.
     #[inline]
     pub fn count_read_growth(&self, bytes: u64) {
-        let subtract = |old: u64| (old > 0).then(|| old.saturating_sub(bytes));
-        let relaxed = Ordering::Relaxed;
-        if let Ok(old) = self.uncounted_bytes.fetch_update(relaxed, relaxed, subtract) {
-            self.uncounted.add(-(old.min(bytes) as i64));
+        if let taken @ 1.. = take_up_to(&self.uncounted_bytes, bytes) {
+            self.uncounted.add(-(taken as i64));
         }
     }
 
@@ -170,7 +174,11 @@ impl Keyspace<'_> {
             _ if codec::looks_random(text) => entry.set_incompressible(true),
             bytes => {
                 *budget = budget.map(|it| it.saturating_sub(bytes));
-                compaction.compact(entry, &mut compaction.compressor(Urgency::Immediate));
+                if let Some(mut compressor) =
+                    compaction.dictionaries.try_compressor(compaction.is_forced)
+                {
+                    compaction.compact(entry, &mut compressor);
+                }
             }
         }
     }
@@ -285,4 +293,13 @@ impl Keyspace<'_> {
             entry.compact_collection(Occasion::Created);
         }
     }
+}
+
+/// Subtracts at most `bytes` from a counter, and returns that amount. Does not write to a counter of 0.
+#[inline]
+fn take_up_to(counter: &AtomicU64, bytes: u64) -> u64 {
+    let subtract = |old: u64| (old > 0).then(|| old.saturating_sub(bytes));
+    counter
+        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract)
+        .map_or(0, |old| old.min(bytes))
 }

@@ -68,14 +68,6 @@ impl ShardData {
         &self.dbs
     }
 
-    /// Frees what unused databases retain, and the ghosts of a shard without keys.
-    pub(crate) fn free_unused(&mut self) {
-        self.dbs.free_unused();
-        if self.db(0).is_empty() && self.dbs.values().all(Db::is_empty) {
-            self.ghosts = None;
-        }
-    }
-
     /// Returns a staging database, creating it if necessary.
     pub fn staged_db_mut(&mut self, index: u16) -> &mut Db {
         self.staged.get_or_insert_with(|| Box::new(self.dbs.new_staging())).get_mut(index)

@@ -118,10 +118,21 @@ impl<'a> AccessClock<'a> {
     /// Returns the access bits after one more access.
     #[inline]
     pub(crate) fn after_access(self, old: u32) -> u32 {
+        self.after(old, false)
+    }
+
+    /// Like [`AccessClock::after_access`], for a command that reads the value.
+    #[inline]
+    pub(crate) fn after_read(self, old: u32) -> u32 {
+        self.after(old, true)
+    }
+
+    #[inline]
+    fn after(self, old: u32, is_read: bool) -> u32 {
         if self.ignores_lookups {
             return old;
         }
-        self.lfu.map_or(self.now_s as u32 & CLOCK_MASK, |lfu| lfu.after_access(old))
+        self.lfu.map_or(self.now_s as u32 & CLOCK_MASK, |lfu| lfu.after_access(old, is_read))
     }
 
     /// Returns the seconds since the last access, or 0 under an LFU policy.
@@ -155,7 +166,7 @@ impl Lfu<'_> {
         self.admission.epoch() << 8 | counter | if is_reused { REUSED } else { 0 }
     }
 
-    fn after_access(self, old: u32) -> u32 {
+    fn after_access(self, old: u32, is_read: bool) -> u32 {
         let mut counter = self.counter(old);
         let base = counter.saturating_sub(LFU_INIT_VAL) as f64;
         let probability = 1.0 / (base * self.config.lfu_log_factor.get() as f64 + 1.0);
@@ -163,9 +174,10 @@ impl Lfu<'_> {
             counter += 1;
         }
         // A few accesses in a row, such as `HSET` and `EXPIRE`, do not predict later ones. Without
-        // evictions, an epoch is too long to tell.
-        let is_burst =
-            self.age(old) == 0 && counter <= LFU_INIT_VAL + 1 && self.admission.is_evicting();
+        // evictions, an epoch is too long to say that of reads.
+        let is_burst = self.age(old) == 0
+            && counter <= LFU_INIT_VAL + 1
+            && (!is_read || self.admission.is_evicting());
         self.encode(counter, old & REUSED != 0 || !is_burst)
     }
 
@@ -231,12 +243,13 @@ mod tests {
     #[test]
     fn access_right_after_the_creation_is_no_reuse_in_a_full_cache() {
         let lfu = Lfu { config: &Config::default(), admission: &Admission::new(0) };
-        let create_and_read = || lfu.after_access(lfu.encode(LFU_INIT_VAL, false));
+        let create_and_read = || lfu.after_access(lfu.encode(LFU_INIT_VAL, false), true);
+        assert_eq!(lfu.after_access(lfu.encode(LFU_INIT_VAL, false), false) & REUSED, 0);
         assert_eq!(create_and_read() & REUSED, REUSED);
         evict(lfu.admission);
         let bits = create_and_read();
         evict(lfu.admission);
-        assert_eq!((bits & REUSED, lfu.after_access(bits) & REUSED), (0, REUSED));
+        assert_eq!((bits & REUSED, lfu.after_access(bits, false) & REUSED), (0, REUSED));
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub struct Admission {
     is_evicting: AtomicBool,
     /// The bits of an `f32`.
     weight: AtomicU32,
-    /// Its holder is the only writer of the other fields.
+    /// Its holder is the only writer of the epochs and the weight.
     round: CachePadded<Mutex<Round>>,
 }
 
@@ -45,7 +45,7 @@ pub struct Feedback {
 }
 
 /// The fingerprints of the keys that a shard has evicted recently: about one byte for each key that
-/// it holds. A new *ghost* replaces the one at its position.
+/// it can evict. A new *ghost* replaces the one at its position.
 #[derive(Debug, Default)]
 pub(crate) struct Ghosts {
     /// `fingerprint:6 was_hit:1 was_reused:1`. The fingerprint of an empty position is 0.
@@ -92,12 +92,12 @@ impl Admission {
     /// Takes the feedback of a worker, unless it is little or another worker is doing the same.
     /// `eligible_keys` is the number of keys that eviction chooses from, out of `all_keys`.
     pub fn learn(&self, new: &mut Feedback, eligible_keys: u64, all_keys: impl FnOnce() -> u64) {
-        let is_enough = new.total_evictions() >= ROUNDS_PER_TURNOVER;
-        let Some(mut round) = is_enough.then(|| self.round.try_lock()).flatten() else { return };
-        round.feedback.add(std::mem::take(new));
         if !self.is_evicting() {
             self.is_evicting.store(true, Relaxed);
         }
+        let is_enough = new.total_evictions() >= ROUNDS_PER_TURNOVER;
+        let Some(mut round) = is_enough.then(|| self.round.try_lock()).flatten() else { return };
+        round.feedback.add(std::mem::take(new));
         let goal = round.evictions_min.max(eligible_keys / ROUNDS_PER_TURNOVER);
         if round.feedback.total_evictions() >= goal {
             let weight = self.weight() * (LEARNING_RATE * round.finish()).exp();
@@ -179,7 +179,7 @@ impl Ghosts {
     const FINGERPRINT_SHIFT: u32 = 2;
     const FINGERPRINTS: u8 = u8::MAX >> Self::FINGERPRINT_SHIFT;
 
-    /// Records the eviction of a key from a shard that still has `keys` keys.
+    /// Records the eviction of a key from a shard that still has `keys` eligible keys.
     pub(crate) fn insert(&mut self, key: (u16, u64), was_reused: bool, keys: u64) -> Feedback {
         // Rounding up keeps the chance fluctuations of a small shard from discarding its ghosts.
         let len = (keys as usize + 1).next_multiple_of(8);

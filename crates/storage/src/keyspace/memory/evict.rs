@@ -446,18 +446,26 @@ impl Keyspace<'_> {
         self.propagate_deletion(db, &key, self.store.config.lazyfree_lazy_eviction.get());
         self.effects.log.end_transaction();
         let index = self.store.shards.of_slot(slot);
-        self.shard_mut(index).free_unused();
-        if self.store.config.maxmemory_policy.get().is_lfu() {
-            let (was_reused, keys) =
-                (entry.access() & REUSED != 0, self.store.counts[index].get(false));
-            let feedback = self.shard_mut(index).ghosts.get_or_insert_default().insert(
-                (db, hash),
-                was_reused,
-                keys,
-            );
-            self.effects.eviction_feedback.add(feedback);
-        }
+        self.shard_mut(index).dbs.free_unused();
+        self.add_ghost(index, (db, hash), &entry);
         Some(entry)
+    }
+
+    #[inline]
+    fn add_ghost(&mut self, shard: usize, key: (u16, u64), evicted: &Entry) {
+        if !self.store.config.maxmemory_policy.get().is_lfu() {
+            // Only a change dirties the cache line.
+            return drop(self.shard_mut(shard).ghosts.take_if(|_| true));
+        }
+        // Ghosts for keys that stay could take more memory than eviction can free.
+        let scope = EvictionScope::new(self.store, DbFilter::All);
+        let keys = match scope.has_rules {
+            true => self.count_eligible(shard, scope).0,
+            false => self.store.counts[shard].get(scope.policy.is_volatile()),
+        };
+        let ghosts = self.shard_mut(shard).ghosts.get_or_insert_default();
+        let feedback = ghosts.insert(key, evicted.access() & REUSED != 0, keys);
+        self.effects.eviction_feedback.add(feedback);
     }
 
     /// Picks a database and a table of a latched shard, in proportion to their eligible keys. Also
