@@ -9,16 +9,11 @@ use super::executor::Executor;
 /// Objects that consist of more allocations than this are freed by the lazy-free thread.
 const FREE_EFFORT_MAX: usize = 64;
 
-/// How far an executor's writes have been logged, published and made durable.
+/// How far an executor's writes have been logged and made durable.
 #[derive(Default)]
 pub struct LogState {
     /// The log offset after this executor's last write.
     pub write_offset: u64,
-    pub(super) has_unpublished_writes: bool,
-    /// The tick at which writes were last published to log readers.
-    pub(super) published_at: u64,
-    /// The log must be written to the AOF before any reply to a write is sent.
-    pub(super) needs_aof_write: bool,
     /// The log offset that must be durable before the replies written since
     /// [`Executor::take_reply_hold_offset`] may be sent.
     pub(super) reply_hold_offset: u64,
@@ -60,19 +55,19 @@ impl Executor {
         let has_only_messages = self.effects.log.has_only_messages();
         if let Some(end) = self.server.append_to_log(&mut self.effects.log, self.worker_id) {
             self.log.write_offset = end;
-            self.log.has_unpublished_writes = true;
+            self.worker.has_unpublished_writes = true;
             if has_only_messages && self.server.engine.durable_offset.waits_for_commit() {
                 // As with a keepalive, no reply waits for the commit of a message.
-                self.log.needs_aof_write |= !self.server.engine.durable_offset.waits_for_fsync();
+                self.worker.needs_aof_write |= !self.server.engine.durable_offset.waits_for_fsync();
             } else if self.server.engine.durable_offset.holds_replies() {
                 self.effects.log.take_keys(|changed| {
                     self.server.engine.durable_offset.record_change(changed, self.log.write_offset)
                 });
                 self.log.reply_hold_offset = self.log.reply_hold_offset.max(self.log.write_offset);
                 self.server.engine.durable_offset.record_write(self.log.write_offset);
-                self.log.needs_aof_write |= !self.server.engine.durable_offset.waits_for_fsync();
+                self.worker.needs_aof_write |= !self.server.engine.durable_offset.waits_for_fsync();
             } else {
-                self.log.needs_aof_write = true;
+                self.worker.needs_aof_write = true;
             }
         }
         // A reader of the totals waits for the log, and a reader of an event may ask for them.
@@ -88,19 +83,20 @@ impl Executor {
 
     /// Treats all writes in the log as this executor's, so that its replies and `WAIT` cover them.
     pub(super) fn claim_logged_writes(&mut self) {
-        (self.log.write_offset, self.log.needs_aof_write) = (self.server.engine.oplog.end(), true);
+        (self.log.write_offset, self.worker.needs_aof_write) =
+            (self.server.engine.oplog.end(), true);
     }
 
     /// Returns `true` if log readers have not been notified of some writes. The worker must publish
     /// them before it sleeps.
     pub fn has_unpublished_writes(&self) -> bool {
-        self.log.has_unpublished_writes
+        self.worker.has_unpublished_writes
     }
 
     /// Publishes this worker's writes to log readers.
     pub fn publish_writes(&mut self) {
-        self.log.has_unpublished_writes = false;
-        self.log.published_at = self.ticks();
+        self.worker.has_unpublished_writes = false;
+        self.worker.published_at = self.ticks();
         self.server.services.log_sink.publish(&self.server);
     }
 
@@ -108,9 +104,9 @@ impl Executor {
     /// busy. Does nothing if replies are held for an fsync anyway.
     #[inline]
     pub fn write_aof(&mut self) {
-        if self.log.needs_aof_write {
+        if self.worker.needs_aof_write {
             let log_sink = &self.server.services.log_sink;
-            self.log.needs_aof_write = !log_sink.write_aof(&self.server, self.log.write_offset);
+            self.worker.needs_aof_write = !log_sink.write_aof(&self.server, self.log.write_offset);
         }
     }
 
@@ -144,8 +140,8 @@ impl Executor {
     /// shards, or has locked the keys that these bytes change.
     pub fn append_replicated_log(&mut self, bytes: &[u8]) {
         self.log.write_offset = self.server.engine.oplog.append_raw(bytes);
-        self.log.has_unpublished_writes = true;
-        self.log.needs_aof_write = !self.server.engine.durable_offset.waits_for_fsync();
+        self.worker.has_unpublished_writes = true;
+        self.worker.needs_aof_write = !self.server.engine.durable_offset.waits_for_fsync();
     }
 
     /// Enables or disables the log. All shards must be held.

@@ -1,6 +1,6 @@
 //! The executor: the state needed to run commands.
 
-use std::mem::take;
+use std::mem::{replace, take};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -48,9 +48,7 @@ pub struct Executor {
     /// ACL denials that have not been added to `ACL LOG` yet.
     pub(super) acl_denials: Vec<DenialEvent>,
     pub buffers: Buffers,
-    pub(super) cron: CronState,
-    /// This worker's view of `maxmemory`.
-    pub eviction: EvictionState,
+    pub worker: WorkerState,
     pub(super) transaction: Transaction,
     /// Set by a blocked command that was retried and blocked again: the Unix time of its next retry
     /// if no key changes.
@@ -66,6 +64,31 @@ pub struct Executor {
     pub(super) nested_key_hint: Option<KeyHint>,
     /// Selects the commands that `HOTKEYS` samples.
     pub(super) hot_keys: HotKeySampler,
+}
+
+/// What belongs to a worker rather than to the running command. When a transaction is suspended, it
+/// moves as a whole to the worker's next executor.
+#[derive(Default)]
+pub struct WorkerState {
+    pub(super) cron: CronState,
+    /// This worker's view of `maxmemory`.
+    pub eviction: EvictionState,
+    pub(super) has_unpublished_writes: bool,
+    /// The tick at which writes were last published to log readers.
+    pub(super) published_at: u64,
+    /// The log must be written to the AOF before any reply to a write is sent.
+    pub(super) needs_aof_write: bool,
+}
+
+impl WorkerState {
+    /// Returns the state with which a suspended transaction continues.
+    fn for_transaction(&self) -> Self {
+        let mut state = Self { published_at: self.published_at, ..Self::default() };
+        if self.eviction.pressure.refuses_writes() {
+            state.eviction.pressure = self.eviction.pressure;
+        }
+        state
+    }
 }
 
 /// An executor's clock readings and command durations.
@@ -134,8 +157,7 @@ impl Executor {
             time: Timing::default(),
             acl_denials: Vec::new(),
             buffers: Buffers::default(),
-            cron: CronState::default(),
-            eviction: EvictionState::default(),
+            worker: WorkerState::default(),
             transaction: Transaction::default(),
             retry_at_ms: None,
             script_slot: None,
@@ -146,7 +168,7 @@ impl Executor {
         };
         executor.assign_executor_id(|_| true);
         executor.read_clock();
-        executor.log.published_at = executor.time.clock_read_at;
+        executor.worker.published_at = executor.time.clock_read_at;
         executor
     }
 
@@ -154,13 +176,11 @@ impl Executor {
     /// transaction.
     pub(super) fn split_off(&mut self) -> Box<Executor> {
         let mut next = Box::new(Self::new(self.worker_id, Arc::clone(&self.server)));
-        (next.eviction, next.cron) = (take(&mut self.eviction), take(&mut self.cron));
+        let remaining = self.worker.for_transaction();
+        next.worker = replace(&mut self.worker, remaining);
+        // The worker finishes what the commands before the transaction have started.
         next.effects.needs_acks = take(&mut self.effects.needs_acks);
-        next.log = LogState { reply_hold_offset: 0, ..self.log };
-        (self.log.has_unpublished_writes, self.log.needs_aof_write) = (false, false);
-        if next.eviction.pressure.refuses_writes() {
-            self.eviction.pressure = next.eviction.pressure;
-        }
+        next.log.write_offset = self.log.write_offset;
         next
     }
 
@@ -187,8 +207,16 @@ impl Executor {
         other.leave_batch();
         self.stale_watches.append(&mut other.stale_watches);
         self.effects.ready.append(&mut other.effects.ready);
-        self.log.has_unpublished_writes |= other.log.has_unpublished_writes;
-        if other.log.needs_aof_write {
+        // Every field is listed, so that a new one cannot be dropped by mistake.
+        let WorkerState {
+            has_unpublished_writes,
+            needs_aof_write,
+            published_at: _,
+            cron: _,
+            eviction: _,
+        } = other.worker;
+        self.worker.has_unpublished_writes |= has_unpublished_writes;
+        if needs_aof_write {
             // The log may have been restarted since `other` wrote to it, so its offset cannot be
             // used.
             self.claim_logged_writes();

@@ -93,12 +93,12 @@ impl Executor {
     fn prune_tracked_keys(&mut self) {
         let server = self.server.clone();
         let store = &server.engine.store;
-        let (progress, departures) = (&mut self.cron.tracking, store.tracking.departures());
+        let (progress, departures) = (&mut self.worker.cron.tracking, store.tracking.departures());
         if progress.position.is_none() && progress.departures != departures {
             *progress = PruneProgress { departures, position: Some((self.worker_id, 0)) };
         }
         let start = self.ticks();
-        while let Some((shard, cursor)) = self.cron.tracking.position
+        while let Some((shard, cursor)) = self.worker.cron.tracking.position
             && self.micros(self.ticks().wrapping_sub(start)) < PRUNE_BUDGET_US
             && self.is_in_batch()
         {
@@ -109,7 +109,8 @@ impl Executor {
             let cursor = self.keyspace(0).prune_readers(shard, cursor, is_tracking);
             self.release();
             let shard = if cursor == 0 { shard + server.worker_count() } else { shard };
-            self.cron.tracking.position = (shard < store.shards.count()).then_some((shard, cursor));
+            self.worker.cron.tracking.position =
+                (shard < store.shards.count()).then_some((shard, cursor));
         }
     }
 

@@ -69,7 +69,7 @@ impl Executor {
     pub fn may_write(&self, writer: BackgroundWriter) -> bool {
         writer.obstacles(&self.server, self.now_ms).is_empty()
             && (writer.exceptions().contains(Restrictions::MEMORY)
-                || !self.eviction.pressure.limits_writes())
+                || !self.worker.eviction.pressure.limits_writes())
     }
 }
 

@@ -65,8 +65,9 @@ bitflags! {
 impl Restrictions {
     /// Returns the conditions that hold now.
     #[inline]
-    pub fn of(Executor { server, eviction, now_ms, .. }: &Executor) -> Self {
-        let memory = if eviction.pressure.limits_writes() { Self::MEMORY } else { Self::empty() };
+    pub fn of(Executor { server, worker, now_ms, .. }: &Executor) -> Self {
+        let memory =
+            if worker.eviction.pressure.limits_writes() { Self::MEMORY } else { Self::empty() };
         memory | Self::of_server(server, *now_ms)
     }
 
@@ -237,11 +238,11 @@ fn check_refusals(call: &mut Call<'_>, restrictions: Restrictions) -> CommandRes
     if restrictions.contains(Restrictions::PERSISTENCE) {
         check_persistence(call)?;
     }
-    if call.executor.eviction.pressure.refuses_writes() && may_allocate(call) {
+    if call.executor.worker.eviction.pressure.refuses_writes() && may_allocate(call) {
         // A key may have become eligible since the census.
         call.executor.check_oom();
     }
-    if call.executor.eviction.pressure.refuses_writes() && call.has_flag(Flags::DENYOOM) {
+    if call.executor.worker.eviction.pressure.refuses_writes() && call.has_flag(Flags::DENYOOM) {
         return Err(CommandError::OutOfMemory);
     }
     if restrictions.contains(Restrictions::FEW_REPLICAS) && call.has_flag(Flags::WRITE) {
@@ -266,8 +267,9 @@ fn check_delays(call: &mut Call<'_>, restrictions: Restrictions) -> CommandResul
     if call.server().is_over_reply_budget() && (call.client.awaits_reply_budget || has_backlog()) {
         return Err(WaitReason::Output.into());
     }
-    let waits_for_memory = call.executor.eviction.pressure.delays_writes() && may_allocate(call);
-    call.executor.eviction.has_parked_clients |= waits_for_memory;
+    let waits_for_memory =
+        call.executor.worker.eviction.pressure.delays_writes() && may_allocate(call);
+    call.executor.worker.eviction.has_parked_clients |= waits_for_memory;
     if waits_for_memory && restrictions.contains(Restrictions::BUSY_SCRIPT) {
         // The busy script may hold the keys that have to be evicted.
         return Err(busy_script_error(call.server()));

@@ -106,9 +106,9 @@ impl Executor {
             }
         }
         self.end_batch();
-        if self.log.has_unpublished_writes
+        if self.worker.has_unpublished_writes
             && (self.server.engine.durable_offset.holds_replies()
-                || self.micros(self.ticks().wrapping_sub(self.log.published_at))
+                || self.micros(self.ticks().wrapping_sub(self.worker.published_at))
                     >= PUBLISH_INTERVAL_US)
         {
             self.publish_writes();

@@ -64,7 +64,7 @@ impl Executor {
     pub(in crate::dispatch) fn active_expire_cycle(&mut self) {
         self.store().trim_recent_expiries();
         if self.may_expire_actively() && self.enter_batch() {
-            let is_closed = self.cron.has_cold_expiries;
+            let is_closed = self.worker.cron.has_cold_expiries;
             let mut cold = ColdExpiries { is_closed, ..ColdExpiries::default() };
             self.sweep_home_shards(&mut cold);
             tiering::expire_cold_keys(self, cold);
@@ -89,11 +89,11 @@ impl Executor {
         let mut cycle = ExpireCycleStats::default();
         for _ in 0..home_shard_count {
             // Resume where the previous cycle ran out of time, so that every shard is visited.
-            let home = self.cron.expire_cursor % home_shard_count;
+            let home = self.worker.cron.expire_cursor % home_shard_count;
             let shard = self.worker_id + home * worker_count;
             let mut finished = server.engine.store.min_expiry(shard) > self.now_ms;
             if finished {
-                cycle.examined += self.cron.volatile.get(home).copied().unwrap_or_default();
+                cycle.examined += self.worker.cron.volatile.get(home).copied().unwrap_or_default();
             }
             while !finished && self.is_in_batch() {
                 // Skip a busy shard. The commands that use it expire keys lazily. Like other writers,
@@ -113,8 +113,8 @@ impl Executor {
                 cycle.examined += swept.expired;
                 if finished {
                     cycle.examined += swept.remaining;
-                    self.cron.volatile.resize(home_shard_count, VolatileCounts::default());
-                    self.cron.volatile[home] = swept.remaining;
+                    self.worker.cron.volatile.resize(home_shard_count, VolatileCounts::default());
+                    self.worker.cron.volatile[home] = swept.remaining;
                 }
                 let is_time_up = self.micros(self.ticks().wrapping_sub(start)) > budget_us;
                 if is_time_up || cold.is_full() {
@@ -123,7 +123,8 @@ impl Executor {
                     return self.finish_expire_cycle(start, unreported_since);
                 }
             }
-            self.cron.expire_cursor = (self.cron.expire_cursor + 1) % home_shard_count;
+            self.worker.cron.expire_cursor =
+                (self.worker.cron.expire_cursor + 1) % home_shard_count;
         }
         cycle.record(&self.stats);
         self.finish_expire_cycle(start, unreported_since);

@@ -25,7 +25,7 @@ impl Executor {
             state.tick(&self.server);
         }
         let percent = state.cpu_percent();
-        self.cron.defrag =
+        self.worker.cron.defrag =
             if percent > 0 { state.part(self.worker_id) } else { Default::default() };
         percent
     }
@@ -33,14 +33,14 @@ impl Executor {
     /// Frees the memory that this thread caches, once for each trim.
     pub fn release_caches_if_trimming(&mut self) {
         let trims = self.server.memory.defrag.trims.load(Ordering::Relaxed);
-        if std::mem::replace(&mut self.cron.trims, trims) != trims {
+        if std::mem::replace(&mut self.worker.cron.trims, trims) != trims {
             codec::release_thread_caches();
             allocator::flush_thread_cache();
         }
     }
 
     pub(super) fn run_defrag_slice(&mut self) -> TaskProgress {
-        let Some(part) = self.cron.defrag.upgrade() else { return TaskProgress::Done };
+        let Some(part) = self.worker.cron.defrag.upgrade() else { return TaskProgress::Done };
         let part = &mut *part.lock();
         if part.shards.is_empty() {
             return TaskProgress::Done;

@@ -68,7 +68,7 @@ impl Executor {
         self.active_expire_cycle();
         let percents = SCANS.map(|scan| (scan.start_tick)(self));
         let used_us = self.micros(self.ticks().wrapping_sub(start));
-        let budgets = &mut self.cron.scans;
+        let budgets = &mut self.worker.cron.scans;
         budgets.refill(percents, 1_000_000 / ticks_per_second(&self.server.config), used_us);
         if budgets.next_turn().is_some() && !std::mem::replace(&mut budgets.has_task, true) {
             self.server.post(self.worker_id, Message::from(Task::background(Self::run_next_scan)));
@@ -76,14 +76,14 @@ impl Executor {
     }
 
     fn run_next_scan(&mut self) -> TaskProgress {
-        let Some(turn) = self.cron.scans.next_turn() else {
-            self.cron.scans.has_task = false;
+        let Some(turn) = self.worker.cron.scans.next_turn() else {
+            self.worker.cron.scans.has_task = false;
             return TaskProgress::Done;
         };
         let start = self.ticks();
         let progress = (SCANS[turn].run_slice)(self);
         let used_us = self.micros(self.ticks().wrapping_sub(start)).max(1);
-        self.cron.scans.charge(turn, used_us, progress == TaskProgress::Done);
+        self.worker.cron.scans.charge(turn, used_us, progress == TaskProgress::Done);
         match progress {
             TaskProgress::Stopped(_) => TaskProgress::Stopped(Stop::Retry),
             TaskProgress::Done | TaskProgress::More => TaskProgress::More,

@@ -80,8 +80,9 @@ impl Executor {
     pub(super) fn compact_step(&mut self, cycle: &mut Cycle<'_>, takes_hot: bool) -> Relief {
         let (now_ms, changes) = (self.now_ms, self.stats.dirty.get());
         // A quota or a replay makes room for a write that is waiting.
-        let has_writer =
-            self.eviction.has_parked_clients || cycle.db.is_some() || cycle.limit.hard.is_none();
+        let has_writer = self.worker.eviction.has_parked_clients
+            || cycle.db.is_some()
+            || cycle.limit.hard.is_none();
         let state = self.urgent_sweep(cycle.db);
         let is_within = |at_ms: u64, interval_ms| now_ms.abs_diff(at_ms) < interval_ms;
         match state.pause {
@@ -153,7 +154,9 @@ impl Executor {
     }
 
     fn urgent_sweep(&mut self, db: Option<u16>) -> &mut UrgentSweep {
-        db.map_or(&mut self.cron.urgent_sweep, |db| self.cron.quotas.sweeps.entry(db).or_default())
+        db.map_or(&mut self.worker.cron.urgent_sweep, |db| {
+            self.worker.cron.quotas.sweeps.entry(db).or_default()
+        })
     }
 
     /// Returns `None` if the shard is busy.
@@ -186,7 +189,7 @@ impl Executor {
         if server.memory.limit_state.write_only_allowance() > 0 {
             return 0;
         }
-        let state = &mut self.cron.sweep;
+        let state = &mut self.worker.cron.sweep;
         let is_due =
             !(1..=PASS_INTERVAL_MS).contains(&state.next_pass_ms.saturating_sub(self.now_ms));
         if state.shard.is_none() && (is_due || compaction.is_forced) {
@@ -229,7 +232,7 @@ impl Executor {
             && !store.compaction.is_forced
             && store.compaction.memory_limit() == max;
         let is_write_only =
-            self.cron.sweep.write_only.update(counts, is_cache.then(|| store.key_count()));
+            self.worker.cron.sweep.write_only.update(counts, is_cache.then(|| store.key_count()));
         let active = || {
             allocator::refresh();
             allocator::active_bytes()
@@ -246,7 +249,7 @@ impl Executor {
         let store = &server.engine.store;
         let mut compressor = store.compaction.compressor(Urgency::Low);
         while let BackgroundSweep { shard: Some(shard), mut position, visits: 1.., .. } =
-            self.cron.sweep
+            self.worker.cron.sweep
             && !compressor.is_waiting()
         {
             if self.micros(self.ticks().wrapping_sub(start)) >= TASK_SLICE_US {
@@ -259,7 +262,7 @@ impl Executor {
                 return TaskProgress::Stopped(Stop::Retry);
             };
             store.compaction.count_read_growth((balance - counted_balance()).max(0) as u64);
-            let state = &mut self.cron.sweep;
+            let state = &mut self.worker.cron.sweep;
             let earned = step.tried_bytes as u64 / BYTES_PER_VISIT;
             state.visits = (state.visits + earned).saturating_sub(step.visited.max(1) as u64);
             state.needs_another_pass |= step.needs_another_lap;

@@ -200,11 +200,11 @@ impl Executor {
                 let idle = &mut *IDLE_SAMPLERS.lock();
                 idle.iter().rposition(|it| it.scope.dbs == scope.dbs).map(|at| idle.swap_remove(at))
             } else {
-                self.eviction.sampler.take()
+                self.worker.eviction.sampler.take()
             };
             let sampler = sampler.filter(|sampler| sampler.scope == scope);
             let mut sampler = sampler.unwrap_or_else(|| Sampler::new(scope));
-            if self.eviction.needs_census {
+            if self.worker.eviction.needs_census {
                 sampler.census_attempts = 0;
             }
             (sampler.skipped, sampler.empty_attempts, sampler.taken_at) = (0, 0, self.ticks());
@@ -217,7 +217,7 @@ impl Executor {
         self.record_latency("eviction-cycle", sampler.taken_at);
         let is_for_all = |sampler: &Sampler| !matches!(sampler.scope.dbs, DbFilter::Only(_));
         if !self.shares_sampler(sampler.scope) {
-            self.eviction.sampler = Some(sampler);
+            self.worker.eviction.sampler = Some(sampler);
         } else if let idle = &mut *IDLE_SAMPLERS.lock()
             && (!is_for_all(&sampler)
                 || idle.iter().filter(|it| is_for_all(it)).count() < self.server.worker_count() / 4)

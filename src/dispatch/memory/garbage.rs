@@ -37,8 +37,8 @@ impl Executor {
         let (store, shard_count) = (&server.engine.store, server.engine.store.shards.count());
         let first_shard = self.worker_id * shard_count / server.worker_count();
         let may_expire = self.may_expire_actively() && !store.outboxes.has_backpressure();
-        while may_expire && self.cron.garbage.passed_shards < shard_count {
-            let shard = (first_shard + self.cron.garbage.position) % shard_count;
+        while may_expire && self.worker.cron.garbage.passed_shards < shard_count {
+            let shard = (first_shard + self.worker.cron.garbage.position) % shard_count;
             let is_due = store.min_expiry(shard) <= self.now_ms;
             let swept = (is_due && store.shards.spin_lock(&mut self.held, shard)).then(|| {
                 // The cron takes the keys whose values must first be read from tiered storage.
@@ -48,8 +48,8 @@ impl Executor {
                 swept
             });
             if swept.as_ref().is_none_or(|it| it.finished) {
-                self.cron.garbage.position += 1;
-                self.cron.garbage.passed_shards += 1;
+                self.worker.cron.garbage.position += 1;
+                self.worker.cron.garbage.passed_shards += 1;
             }
             match swept {
                 None => {}
@@ -61,7 +61,8 @@ impl Executor {
                 Some(_) => break,
             }
         }
-        let (search, pause_ms) = (&mut self.cron.garbage, 1000 / ticks_per_second(&server.config));
+        let (search, pause_ms) =
+            (&mut self.worker.cron.garbage, 1000 / ticks_per_second(&server.config));
         (search.passed_shards, search.ended_ms, search.pause_ms) = (0, self.now_ms, pause_ms);
         Err(Shortfall::Exhausted)
     }

@@ -41,7 +41,7 @@ impl Executor {
     /// Makes room in a database for a write. No latch may be held.
     pub fn enforce_quota(&mut self, db: u16) -> MemoryPressure {
         // Each of many writers would otherwise take a whole time slice from the other databases.
-        let last = self.cron.quotas.unfinished.get(&db);
+        let last = self.worker.cron.quotas.unfinished.get(&db);
         if last.is_some_and(|at| self.micros(self.ticks().wrapping_sub(*at)) < REST_US)
             && let Some(limit) = self.quota_limit(db)
         {
@@ -49,7 +49,7 @@ impl Executor {
             return self.pressure_after(Some(db), limit, usage, Progress::OUT_OF_TIME);
         }
         let pressure = self.free_for_quota(db);
-        let (now, unfinished) = (self.ticks(), &mut self.cron.quotas.unfinished);
+        let (now, unfinished) = (self.ticks(), &mut self.worker.cron.quotas.unfinished);
         _ = if pressure.is_behind() { unfinished.insert(db, now) } else { unfinished.remove(&db) };
         pressure
     }
@@ -124,7 +124,8 @@ impl Executor {
 
     /// Starts a pass of the scan. Returns the percentage of this cron tick that it needs.
     pub(in crate::dispatch) fn start_quota_tick(&mut self) -> u64 {
-        let (is_set, state) = (self.server.config.database_limits.is_set(), &mut self.cron.quotas);
+        let (is_set, state) =
+            (self.server.config.database_limits.is_set(), &mut self.worker.cron.quotas);
         if is_set != state.is_counting {
             *state = QuotaState {
                 is_counting: is_set,
@@ -144,14 +145,14 @@ impl Executor {
         let progress = self.count_memory();
         let (limits, worker_count) =
             (self.server.config.database_limits.all(), self.server.worker_count());
-        for (&db, _) in limits.range(self.cron.quotas.next_quota..) {
+        for (&db, _) in limits.range(self.worker.cron.quotas.next_quota..) {
             if usize::from(db) % worker_count == self.worker_id
                 && self.free_for_quota(db).is_behind()
             {
-                self.cron.quotas.is_behind = true;
+                self.worker.cron.quotas.is_behind = true;
                 return TaskProgress::More;
             }
-            self.cron.quotas.next_quota = db.saturating_add(1);
+            self.worker.cron.quotas.next_quota = db.saturating_add(1);
         }
         progress
     }
@@ -160,8 +161,8 @@ impl Executor {
     fn count_memory(&mut self) -> TaskProgress {
         let (server, start) = (self.server.clone(), self.ticks());
         let shards = &server.engine.store.shards;
-        while let Some((shard, db)) = self.cron.quotas.position {
-            let state = &mut self.cron.quotas;
+        while let Some((shard, db)) = self.worker.cron.quotas.position {
+            let state = &mut self.worker.cron.quotas;
             if shard >= shards.count() {
                 state.has_uncounted = [false, state.has_uncounted[0]];
                 state.position = state.has_uncounted[1].then_some((self.worker_id, 0));

@@ -79,7 +79,7 @@ impl Executor {
     pub fn evict_if_needed(&mut self) {
         match self.server.config.maxmemory.get() {
             0 => {
-                self.eviction.reset();
+                self.worker.eviction.reset();
                 self.effects.compression_budget = None;
                 self.effects.cold_values.promotion = Promotion::Always;
                 self.server.memory.over_limit_timer.update(false, self.now_ms);
@@ -88,9 +88,9 @@ impl Executor {
                 }
             }
             // A command that needs memory checks again before it is refused.
-            _ if self.eviction.pressure.refuses_writes()
-                && !self.eviction.needs_census
-                && self.eviction.checked_ms == self.now_ms => {}
+            _ if self.worker.eviction.pressure.refuses_writes()
+                && !self.worker.eviction.needs_census
+                && self.worker.eviction.checked_ms == self.now_ms => {}
             max => self.enforce_maxmemory(max),
         }
     }
@@ -99,16 +99,16 @@ impl Executor {
     /// allocated since. A check reads a cache line of every worker.
     #[inline]
     pub fn has_checked_memory(&self) -> bool {
-        self.eviction.checked_balance.is_some_and(|max| temporary::counted_balance() <= max)
+        self.worker.eviction.checked_balance.is_some_and(|max| temporary::counted_balance() <= max)
     }
 
     /// Like [`Executor::evict_if_needed`], but with a fresh census. Returns `true` if commands that
     /// need memory must fail.
     pub fn check_oom(&mut self) -> bool {
-        self.eviction.needs_census = true;
+        self.worker.eviction.needs_census = true;
         self.evict_if_needed();
-        self.eviction.needs_census = false;
-        self.eviction.pressure.refuses_writes()
+        self.worker.eviction.needs_census = false;
+        self.worker.eviction.pressure.refuses_writes()
     }
 
     /// Returns `true`, and arranges a retry, if a snapshot has yet to copy one of the keys. No
@@ -120,7 +120,7 @@ impl Executor {
             is_uncopied
         });
         if must_wait {
-            self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
+            self.worker.eviction.polled_wait_ms.get_or_insert(self.now_ms);
         }
         must_wait
     }
@@ -144,7 +144,7 @@ impl Executor {
             && monotonic_ms() < deadline_ms.load(Ordering::Relaxed)
             || self.server.search.has_backpressure();
         if must_wait {
-            self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
+            self.worker.eviction.polled_wait_ms.get_or_insert(self.now_ms);
         }
         must_wait
     }
@@ -152,14 +152,14 @@ impl Executor {
     /// Stops the current attempt until there may be memory for it.
     #[cold]
     pub(in crate::dispatch) fn stop_for_memory(&mut self) -> Stop {
-        self.eviction.polled_wait_ms.get_or_insert(self.now_ms);
+        self.worker.eviction.polled_wait_ms.get_or_insert(self.now_ms);
         Stop::Wait(WaitReason::Backpressure)
     }
 
     /// Returns `true`, once, when clients that were parked for memory can be retried.
     #[inline]
     pub fn take_resumable(&mut self) -> bool {
-        let state = &mut self.eviction;
+        let state = &mut self.worker.eviction;
         // The snapshot may have copied their values, even if it is still at its limit.
         state.polled_wait_ms.take_if(|at| *at != self.now_ms).is_some()
             | (!state.pressure.delays_writes() && std::mem::take(&mut state.has_parked_clients))
@@ -169,17 +169,17 @@ impl Executor {
     /// measures the spare capacity first.
     #[inline]
     pub fn publish_memory(&mut self) {
-        let change = temporary::counted_balance().abs_diff(self.eviction.measured_balance);
+        let change = temporary::counted_balance().abs_diff(self.worker.eviction.measured_balance);
         if change > retained_bytes() as u64 {
             self.check_capacity(&mut CapacityCheck::new(false));
-            self.eviction.measured_balance = temporary::counted_balance();
+            self.worker.eviction.measured_balance = temporary::counted_balance();
         }
         self.server.memory.accounting.share(self.worker_id).publish();
     }
 
     fn enforce_maxmemory(&mut self, max: u64) {
         let ignores = self.ignores_maxmemory();
-        let was_refusing = !ignores && self.eviction.pressure.refuses_writes();
+        let was_refusing = !ignores && self.worker.eviction.pressure.refuses_writes();
         let store = self.store();
         if !ignores && self.may_write(BackgroundWriter::Eviction) {
             let soft = if store.is_tiered() { max } else { store.compaction.memory_limit() };
@@ -189,11 +189,11 @@ impl Executor {
             // Demotion changes no data, so it also runs on a replica, during a pause and while loading.
             self.enforce_for_server(Limit::soft(max));
         } else {
-            self.eviction.reset();
+            self.worker.eviction.reset();
             self.effects.compression_budget = None;
         }
         if was_refusing && self.server.memory_above(max) > 0 {
-            self.eviction.pressure = MemoryPressure::OutOfMemory;
+            self.worker.eviction.pressure = MemoryPressure::OutOfMemory;
         }
     }
 
@@ -203,7 +203,7 @@ impl Executor {
             return;
         }
         self.publish_memory();
-        let lock_request = self.eviction.lock_request.take();
+        let lock_request = self.worker.eviction.lock_request.take();
         let (pressure, usage) = self.enforce(None, limit);
         if usage.write_only_allowance > 0 && usage.used < usable_bytes(limit.soft) {
             // Keys have been deleted, or the limit was raised. New data may fit if it is compact.
@@ -213,7 +213,7 @@ impl Executor {
             if usage.pending < usage.write_only_allowance { 0 } else { COMPRESSION_BUDGET_BYTES };
         self.effects.compression_budget =
             (usage.is_overflowing && usage.tier.is_none()).then_some(budget);
-        let (server, state) = (&self.server, &mut self.eviction);
+        let (server, state) = (&self.server, &mut self.worker.eviction);
         (state.pressure, state.checked_ms) = (pressure, self.now_ms);
         let max = limit.hard.or(usage.tier.map(|_| limit.soft)).unwrap_or(u64::MAX);
         let room =

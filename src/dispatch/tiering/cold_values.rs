@@ -140,7 +140,7 @@ fn unlock_after_reads(call: &mut Call<'_>) -> Result<(), Stop> {
 fn request_or_load(call: &mut Call<'_>, tier: &Tier) -> Result<bool, Stop> {
     // A script has the flag `NOSCRIPT`. It is refused at its first write instead. `MIGRATE` frees
     // its values, and is a way out of this state.
-    let is_refused = call.executor.eviction.pressure.refuses_writes()
+    let is_refused = call.executor.worker.eviction.pressure.refuses_writes()
         && !call.command.spec.migrates_keys
         && call.any_flags(|it| it.intersects(Flags::WRITE) && !it.intersects(Flags::NOSCRIPT))
         && is_overdrawn(call.server());
@@ -167,7 +167,7 @@ fn request_or_load(call: &mut Call<'_>, tier: &Tier) -> Result<bool, Stop> {
     let keeps_values = command.is_write() || executor.transaction.is_on_fiber();
     if keeps_values
         && (!is_fetched || tier.may_keep_fetches())
-        && executor.eviction.pressure.delays_writes()
+        && executor.worker.eviction.pressure.delays_writes()
     {
         // A busy script may hold the values that have to be demoted.
         return Err(match executor.server.scripting.running.is_busy() {

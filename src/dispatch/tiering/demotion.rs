@@ -138,7 +138,7 @@ impl Executor {
         let can_demote = |it: &Tiering| {
             it.pending_bytes.get() > 0 || !it.is_exhausted(self.server.memory_above(0))
         };
-        self.eviction.pressure.delays_writes()
+        self.worker.eviction.pressure.delays_writes()
             && self.server.tiering.as_ref().is_some_and(can_demote)
     }
 

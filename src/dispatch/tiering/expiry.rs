@@ -22,7 +22,7 @@ pub(in crate::dispatch) fn expire_cold_keys(executor: &mut Executor, mut batch: 
     if batch.keys.is_empty() {
         return;
     }
-    executor.cron.has_cold_expiries = true;
+    executor.worker.cron.has_cold_expiries = true;
     let (worker, has_more) = (executor.worker_id, batch.is_full());
     spawn_on_pool(&executor.server, Pool::Offload, move |server| {
         read_requested(server, &mut batch.fetches);
@@ -33,7 +33,7 @@ pub(in crate::dispatch) fn expire_cold_keys(executor: &mut Executor, mut batch: 
             }
             let progress = delete_some(executor, &mut batch);
             if progress == TaskProgress::Done {
-                executor.cron.has_cold_expiries = false;
+                executor.worker.cron.has_cold_expiries = false;
                 // One batch for each cron tick would not keep up with the writers.
                 if has_more {
                     executor.leave_batch();

@@ -178,7 +178,7 @@ fn run_locked(
         is_in_transaction: origin.is_nested(),
         is_replay: client_flags.intersects(ClientFlags::REPLAY),
         read_only: read_only || flags.no_writes,
-        was_oom_at_start: executor.eviction.pressure.refuses_writes() && !flags.allow_oom,
+        was_oom_at_start: executor.worker.eviction.pressure.refuses_writes() && !flags.allow_oom,
         limited_db: server.config.database_limits.is_set().then_some(db),
         slot: keys.first().map(|key| key.slot),
         command_keys: take(&mut executor.buffers.script_keys),

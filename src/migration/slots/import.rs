@@ -533,7 +533,8 @@ impl Import {
                 return Ok(Err(ImportError::OutOfMemory));
             }
             if next == first
-                && (executor.must_wait_for_memory() || executor.eviction.pressure.delays_writes())
+                && (executor.must_wait_for_memory()
+                    || executor.worker.eviction.pressure.delays_writes())
             {
                 return Err(Stop::Retry);
             }

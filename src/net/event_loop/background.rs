@@ -36,7 +36,7 @@ impl EventLoop {
     /// Returns `true` if there is memory to free, or a task that can make progress.
     #[inline]
     pub(super) fn has_background_work(&self) -> bool {
-        self.executor.eviction.pressure.is_behind()
+        self.executor.worker.eviction.pressure.is_behind()
             || !self.background_tasks.is_empty() && !self.background_tasks.is_stuck
     }
 

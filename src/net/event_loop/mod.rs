@@ -345,8 +345,8 @@ impl EventLoop {
             self.executor.stats.cron_ticks.add(self.executor.ticks().wrapping_sub(start));
         }
         self.run_deferred_work();
-        if self.executor.eviction.pressure.is_behind()
-            || self.executor.eviction.pressure.is_blocked()
+        if self.executor.worker.eviction.pressure.is_behind()
+            || self.executor.worker.eviction.pressure.is_blocked()
         {
             self.evict_if_needed();
         }
@@ -370,7 +370,8 @@ impl EventLoop {
     fn poll_timeout(&self, elapsed: Duration) -> Duration {
         let timer = self.timers.peek().map_or(u64::MAX, |Reverse((at, ..))| *at);
         let now = self.executor.now_ms + elapsed.as_millis() as u64;
-        let must_poll = !self.background_tasks.is_empty() || self.executor.eviction.must_poll();
+        let must_poll =
+            !self.background_tasks.is_empty() || self.executor.worker.eviction.must_poll();
         let max_ms = if must_poll && !self.awaits_barrier { TASK_RETRY_MS } else { 1000 };
         Duration::from_millis(self.next_tick_ms.min(timer).saturating_sub(now).min(max_ms))
     }
