@@ -103,7 +103,7 @@ impl Election {
             || cx.is_manual
             || waited_ms >= RANK_DELAY_MS && cx.needs_interim_primary(started_ms);
         let me = own.member().filter(|_| own.is_electable && may_run)?;
-        if own.is_unconfirmed || !record.has_all_writes(&me) {
+        if own.is_unconfirmed() || !record.has_all_writes(&me) {
             // A shard without slots has no data to lose, and an asynchronous one may lose some.
             let is_best_remnant = (cx.copies_min == 0 || cx.is_empty_cache)
                 && cx.is_data_lost()
@@ -127,8 +127,8 @@ impl Election {
         }
         let is_better = |peer: &&Status| {
             peer.allows_failover
-                && !peer.is_unconfirmed
-                && peer.claimed_term != Some(record.term)
+                && !peer.is_unconfirmed()
+                && peer.claimed_term() != Some(record.term)
                 && (peer.fault.is_none(), cx.rank(peer)) > (own.fault.is_none(), cx.rank(own))
         };
         let rank = if cx.is_manual { 0 } else { peers().filter(is_better).count() as u64 };
@@ -137,8 +137,9 @@ impl Election {
             let answer = cx.answers.get(&member.node);
             member.node == me.node
                 || *member == record.primary.member && has_copies && self.is_primary_silent(cx)
-                || answer
-                    .is_some_and(|(it, sent_ms)| *sent_ms >= started_ms && it.incarnation.is_some())
+                || answer.is_some_and(|(it, sent_ms)| {
+                    *sent_ms >= started_ms && it.incarnation().is_some()
+                })
         };
         let survey_ms = match () {
             () if record.members.iter().all(has_answered) => 0,
@@ -153,7 +154,7 @@ impl Election {
     fn has_primary_failed(&self, cx: &Context<'_>) -> bool {
         let has_resigned =
             cx.answer_of(&cx.record.primary.member.node).is_some_and(|(primary, _)| {
-                primary.revision >= self.term && primary.claimed_term != Some(self.term)
+                primary.revision >= self.term && primary.claimed_term() != Some(self.term)
             });
         let is_cut_off = cx.now_ms.saturating_sub(self.linked_ms) > 2 * cx.timeout_ms;
         let is_flagged = cx.is_primary_flagged && cx.now_ms - self.observed_ms > cx.timeout_ms;
@@ -228,7 +229,7 @@ impl Context<'_> {
         record.members.len() < record.copies_needed(self.copies_min)
             && own.is_electable
             && own.member().is_some_and(|me| !record.members.contains(&me))
-            && self.answer_of(&record.primary.member.node).is_some_and(|it| it.0.has_committed)
+            && self.answer_of(&record.primary.member.node).is_some_and(|it| it.0.has_committed())
     }
 
     /// Returns `true` if the node has reported another incarnation since it became a member.
@@ -245,7 +246,7 @@ impl Context<'_> {
         let mut candidates = self.peers_since(since_ms).filter(may_run).peekable();
         let lacks_data = |it: &Status| {
             it.member().is_some_and(|member| !self.record.has_all_writes(&member))
-                || it.is_unconfirmed && it.offset < self.own.offset
+                || it.is_unconfirmed() && it.offset < self.own.offset
         };
         candidates.peek().is_some() && candidates.all(lacks_data)
     }

@@ -62,8 +62,7 @@ pub(crate) struct Status {
     pub(crate) node: NodeId,
     pub(crate) shard: NodeId,
     pub(crate) run: u64,
-    /// `None` while the data is being loaded at startup.
-    pub(crate) incarnation: Option<u64>,
+    pub(crate) startup: Startup,
     /// The incarnation of its Raft log, if it has one.
     pub(crate) voter: Option<u64>,
     /// It leads a majority of the voters.
@@ -91,15 +90,8 @@ pub(crate) struct Status {
     pub(crate) is_empty_cache: bool,
     /// It has started without metadata, and has not been ready yet.
     pub(crate) is_joining: bool,
-    /// It has restarted, and no other node has confirmed yet that its log is complete.
-    pub(crate) is_unconfirmed: bool,
     pub(crate) allows_failover: bool,
-    /// The term in which it is the primary, or is about to be.
-    pub(crate) claimed_term: Option<u64>,
-    /// The same, once it acts as the primary.
-    pub(crate) active_term: Option<u64>,
-    /// It acts as the primary, and has committed the log of its election.
-    pub(crate) has_committed: bool,
+    pub(crate) leadership: Leadership,
     /// The Unix time in milliseconds that it uses.
     pub(crate) clock_ms: Option<u64>,
     /// That time is known to be the clock of its shard.
@@ -115,6 +107,27 @@ pub(crate) struct Status {
     /// For each [`Section`], the version of the shared configuration that the node uses.
     pub(crate) shared_applied: [u64; 3],
     pub(crate) group: Option<GroupStatus>,
+}
+
+/// How far a node has come since its start. The number is the incarnation of its data.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Startup {
+    Loading,
+    /// It has restarted, and no other node has confirmed yet that its log is complete.
+    Unconfirmed(u64),
+    Complete(u64),
+}
+
+/// How far a node has come as the primary of its shard. The number is its term.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Leadership {
+    None,
+    /// It has won the election.
+    Claimed(u64),
+    /// It acts as the primary.
+    Active(u64),
+    /// It has also committed the log of its election.
+    Committed(u64),
 }
 
 /// What a member of a replication group also reports.
@@ -150,8 +163,39 @@ impl Origin {
 }
 
 impl Status {
+    pub(crate) fn incarnation(&self) -> Option<u64> {
+        match self.startup {
+            Startup::Loading => None,
+            Startup::Unconfirmed(incarnation) | Startup::Complete(incarnation) => Some(incarnation),
+        }
+    }
+
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        matches!(self.startup, Startup::Unconfirmed(_))
+    }
+
+    /// Returns the term in which the node is the primary, or is about to be.
+    pub(crate) fn claimed_term(&self) -> Option<u64> {
+        match self.leadership {
+            Leadership::Claimed(term) => Some(term),
+            _ => self.active_term(),
+        }
+    }
+
+    /// Returns the term in which the node acts as the primary.
+    pub(crate) fn active_term(&self) -> Option<u64> {
+        match self.leadership {
+            Leadership::None | Leadership::Claimed(_) => None,
+            Leadership::Active(term) | Leadership::Committed(term) => Some(term),
+        }
+    }
+
+    pub(crate) fn has_committed(&self) -> bool {
+        matches!(self.leadership, Leadership::Committed(_))
+    }
+
     pub(crate) fn member(&self) -> Option<Member> {
-        Some(Member { node: self.node, incarnation: self.incarnation? })
+        Some(Member { node: self.node, incarnation: self.incarnation()? })
     }
 
     pub(crate) fn candidate(&self) -> Option<Candidate> {
@@ -160,7 +204,7 @@ impl Status {
 
     /// Returns `true` if the node of `member` has another incarnation.
     pub(crate) fn has_replaced(&self, member: &Member) -> bool {
-        self.incarnation.is_some_and(|incarnation| incarnation != member.incarnation)
+        self.incarnation().is_some_and(|incarnation| incarnation != member.incarnation)
     }
 }
 

@@ -155,7 +155,7 @@ impl Consensus {
         let recent = || state.answers.values().filter(|it| is_recent(it.1)).map(|it| &it.0);
         let voters = state.metadata.iter().flat_map(|metadata| &metadata.voters);
         let is_near = |node| node == state.view.me || recent().any(|it| it.node == node);
-        let has_contact = recent().any(|it| it.active_term.is_some())
+        let has_contact = recent().any(|it| it.active_term().is_some())
             || voters.clone().filter(|voter| is_near(voter.node)).count() > voters.count() / 2;
         let has_copy = has_contact && (is_complete || state.view.repl.is_streaming);
         gate.has_copy.store(has_copy, Ordering::Relaxed);

@@ -71,7 +71,7 @@ impl Consensus {
             Some(term) => state.admission != Admission::Refuse || term.needs_replica(now_ms),
             None => state.answers.values().any(|(it, sent_ms)| {
                 it.shard == state.view.shard
-                    && it.active_term.is_some()
+                    && it.active_term().is_some()
                     && sent_ms + timeout_ms > now_ms
             }),
         };

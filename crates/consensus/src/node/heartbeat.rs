@@ -142,7 +142,7 @@ impl Consensus {
     /// forwarding still accepts connections.
     fn stream_stuck_since(&self, state: &mut State, node: &NodeId, now_ms: u64) -> Option<u64> {
         let term = state.record()?.term;
-        let (primary, _) = state.answers.get(node).filter(|it| it.0.active_term == Some(term))?;
+        let (primary, _) = state.answers.get(node).filter(|it| it.0.active_term() == Some(term))?;
         let is_unheard = primary.silent_replicas.contains(&state.view.me);
         let overdue = (self.host.awaited_offset())
             .filter(|offset| *offset < primary.offset || is_unheard)
@@ -179,7 +179,7 @@ impl Consensus {
         if node == status.node {
             return Ok(status);
         }
-        let sent_term = status.active_term;
+        let sent_term = status.active_term();
         let heartbeat = Heartbeat { status, metadata, has_promised: false, promise_ms: None };
         let request = Request::Heartbeat(Box::new(heartbeat));
         let answer = self.transport.call(node, &request, self.request_timeout()).await;
@@ -227,7 +227,7 @@ impl Consensus {
         }
         let mut state = self.state.lock();
         let has_promised = state.record().is_some_and(|record| {
-            sender.active_term == Some(record.term) && sender.node == record.primary.member.node
+            sender.active_term() == Some(record.term) && sender.node == record.primary.member.node
         });
         let promise_ms = state.lease_ms().min(state.promise_ms_max);
         if has_promised {
@@ -277,7 +277,7 @@ impl Consensus {
 /// Follows the clock of the primary. After a restart, the clock of any peer that knows it will do.
 fn measure_clock(state: &mut State, peer: &Status, sent_ms: u64) {
     let record = state.metadata.as_ref().and_then(|it| it.shard(&state.view.shard));
-    let is_primary = record.is_some_and(|record| peer.active_term == Some(record.term));
+    let is_primary = record.is_some_and(|record| peer.active_term() == Some(record.term));
     if let Some(reading_ms) = peer.clock_ms
         && (is_primary || peer.shard == state.view.shard && !state.clock.is_measured())
     {

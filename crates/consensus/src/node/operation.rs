@@ -225,7 +225,10 @@ impl Consensus {
         let statuses =
             try_join_all(records.iter().map(|it| self.send_heartbeat(it.primary.member.node)));
         let statuses = statuses.await?;
-        match statuses.iter().zip(records).find(|(status, it)| status.active_term != Some(it.term))
+        match statuses
+            .iter()
+            .zip(records)
+            .find(|(status, it)| status.active_term() != Some(it.term))
         {
             Some((status, _)) => Err(Refused(format!("The shard of node {} is down", status.node))),
             None => Ok(statuses),
@@ -264,7 +267,7 @@ impl Consensus {
         let answers = join_all(holders.iter().map(|holder| self.send_heartbeat(holder.node))).await;
         for (holder, answer) in holders.iter().zip(answers) {
             // A node that cannot confirm its log has no better claim than any other.
-            let is_intact = |it: Status| !it.has_replaced(holder) && !it.is_unconfirmed;
+            let is_intact = |it: Status| !it.has_replaced(holder) && !it.is_unconfirmed();
             if answer.is_ok_and(|it| it.shard == own.shard && is_intact(it)) {
                 let node = holder.node;
                 return Err(Refused(format!(

@@ -212,7 +212,7 @@ impl Consensus {
             .filter(is_fit)
             .filter(is_well)
             .max_by_key(|it| (it.fault.is_none(), !it.is_indexing, it.offset));
-        let is_forced = !primary.iter().any(|it| it.active_term == Some(record.term));
+        let is_forced = !primary.iter().any(|it| it.active_term() == Some(record.term));
         let node = best.ok_or(ConsensusError::NoReplica)?.node;
         self.call(node, Request::Failover { is_forced }, self.request_timeout()).await
     }
@@ -250,7 +250,7 @@ fn is_usable(record: &Shard, status: &Status) -> bool {
     match status.node == record.primary.member.node {
         true => status.run == record.primary.run,
         false => {
-            !status.is_unconfirmed && status.member().is_some_and(|it| record.has_all_writes(&it))
+            !status.is_unconfirmed() && status.member().is_some_and(|it| record.has_all_writes(&it))
         }
     }
 }

@@ -267,10 +267,12 @@ impl Consensus {
         let State {
             term, election, unconfirmed, answers, health, not_running, view, fences, ..
         } = state;
-        let update = if own.claimed_term.is_some() {
+        let update = if own.claimed_term().is_some() {
             *election = Election::default();
-            let (term, online) =
-                (term.as_mut().filter(|_| own.active_term.is_some())?, self.host.online_replicas());
+            let (term, online) = (
+                term.as_mut().filter(|_| own.active_term().is_some())?,
+                self.host.online_replicas(),
+            );
             let link_of = |member: &Member| match answers.get(&member.node) {
                 Some((status, _)) if status.has_replaced(member) => Link::Gone,
                 _ if !online.contains(&member.node) => Link::Offline,

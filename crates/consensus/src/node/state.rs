@@ -14,7 +14,7 @@ use crate::election::{Answers, Confirmation, Election};
 use crate::env;
 use crate::env::{set_clock_offset, system_ms, unix_ms};
 use crate::health::{Fault, Health};
-use crate::message::{Origin, Status};
+use crate::message::{Leadership, Origin, Startup, Status};
 use crate::metadata::{Candidate, Member, Metadata, Mode, Shard};
 use crate::shared::SharedConfig;
 use crate::term::{Term, VOTER_LEASE_MS};
@@ -309,14 +309,29 @@ impl State {
         })
     }
 
+    fn startup(&self) -> Startup {
+        match self.incarnation {
+            None => Startup::Loading,
+            Some(incarnation) if self.unconfirmed.is_some() => Startup::Unconfirmed(incarnation),
+            Some(incarnation) => Startup::Complete(incarnation),
+        }
+    }
+
+    fn leadership(&self) -> Leadership {
+        match self.active_term() {
+            Some(term) if term.has_committed() => Leadership::Committed(term.record().term),
+            Some(term) => Leadership::Active(term.record().term),
+            None => self.won_term().map_or(Leadership::None, |it| Leadership::Claimed(it.term)),
+        }
+    }
+
     pub(super) fn status(&self, offset: u64, voter: Option<u64>) -> Status {
-        let active_term = self.active_term().map(|term| term.record().term);
         let repl = &self.view.repl;
         Status {
             node: self.view.me,
             shard: self.view.shard,
             run: self.run,
-            incarnation: self.incarnation,
+            startup: self.startup(),
             voter,
             revision: self.revision(),
             offset,
@@ -333,11 +348,8 @@ impl State {
             is_empty_cache: false,
             is_leader: false,
             is_joining: self.is_joining(),
-            is_unconfirmed: self.unconfirmed.is_some(),
             allows_failover: self.view.allows_failover || self.view.is_primary,
-            claimed_term: active_term.or(self.won_term().map(|record| record.term)),
-            active_term,
-            has_committed: self.active_term().is_some_and(Term::has_committed),
+            leadership: self.leadership(),
             clock_ms: Some(unix_ms()),
             is_clock_measured: self.clock.is_measured(),
             suspected_term: self.election.suspected_term(),

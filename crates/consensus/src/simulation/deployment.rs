@@ -248,7 +248,7 @@ impl Deployment {
         let holders =
             members.iter().filter(|it| it.member().is_some_and(|it| record.has_all_writes(&it)));
         // The data of a node that has restarted counts once a second copy confirms it.
-        let has_data = holders.map(|it| if it.is_unconfirmed { 1 } else { 2 }).sum::<u8>() >= 2;
+        let has_data = holders.map(|it| if it.is_unconfirmed() { 1 } else { 2 }).sum::<u8>() >= 2;
         lost <= tolerated
             && has_data
             && members.len() >= self.setup.copies_min
