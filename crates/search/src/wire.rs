@@ -1,4 +1,5 @@
-//! The encoding of what the nodes of a cluster tell each other: postcard, with a limit for nesting.
+//! The encoding of what the nodes of a cluster tell each other: a version byte and postcard, with
+//! a limit for nesting. See `docs/internals/private-formats.md`.
 
 use std::cell::Cell;
 
@@ -8,17 +9,27 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::Error;
 use crate::error::invalid;
 
+/// Postcard is positional, so any change to an encoded type needs a new version.
+const VERSION: u8 = 1;
+
 /// The deepest nesting of a recursive type. The profile of the deepest query fits.
 const DEPTH_MAX: usize = 400;
 
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("every list has a length")
+    postcard::to_extend(value, vec![VERSION]).expect("every list has a length")
 }
 
 /// # Errors
 ///
-/// [`Error::Invalid`] unless the bytes are exactly one value.
+/// [`Error::Invalid`] unless the bytes are exactly one value of a known version.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    let (&version, bytes) = bytes.split_first().ok_or_else(malformed)?;
+    if version != VERSION {
+        return Err(invalid!(
+            "Search data of format version {version} is malformed or requires a newer version of \
+             Tsubame"
+        ));
+    }
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Ok(value),
         _ => Err(malformed()),
@@ -52,6 +63,13 @@ pub(crate) fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 mod tests {
     use super::*;
     use crate::Value;
+
+    #[test]
+    fn another_version_is_rejected() {
+        assert_eq!(encode(&7u8), [1, 7]);
+        let error = decode::<u8>(&[2, 7]).expect_err("an unknown version");
+        assert!(error.to_string().contains("format version 2"), "{error}");
+    }
 
     #[test]
     fn nesting_is_limited() {
