@@ -47,6 +47,7 @@ pub fn read(file: &[u8], ahead: usize) -> Read {
             Ok(None) => break format!("complete at {read}"),
             Err(ReadError::Truncated { at }) => break format!("truncated at {at}"),
             Err(ReadError::Malformed { at, reason }) => break format!("{reason} at {at}"),
+            Err(ReadError::Extension { at, error }) => break format!("{error} at {at}"),
             Err(ReadError::Io(error)) => panic!("reading from a slice cannot fail: {error}"),
         };
         assert_eq!(block.offset, read);

@@ -31,8 +31,19 @@ const LAYERS: [&str; 22] = [
     "cli",
 ];
 
-const STORAGE_LAYERS: [&str; 10] =
-    ["checksum", "key", "stats", "feed", "oplog", "tier", "object", "rdb", "aof", "keyspace"];
+const STORAGE_LAYERS: [&str; 11] = [
+    "checksum",
+    "extension",
+    "key",
+    "stats",
+    "feed",
+    "oplog",
+    "tier",
+    "object",
+    "rdb",
+    "aof",
+    "keyspace",
+];
 
 const CRATES: [(&str, &[&str]); 2] = [("src", &LAYERS), ("crates/storage/src", &STORAGE_LAYERS)];
 

@@ -43,6 +43,7 @@ pub(super) fn start(
         ignores_users: config.cluster_ignore_shared_users.get(),
         source,
         stack_bytes: STACK_BYTES,
+        unknown_extension: config.send_unknown_extension.get(),
     };
     let consensus = Consensus::start(options, cluster.clone(), host.clone())?;
     let consensus = host.server.consensus.get_or_init(|| consensus);

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The stream starts with the values that have records, as strings that refer to them.
-//! [`STUBS_AUX_FIELD`] marks the start and the end of that part.
+//! [`RdbExtension::Stubs`] marks the start and the end of that part.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -25,23 +25,20 @@ use tsubame_base::CompactSort;
 use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
 use tsubame_blocklog::RestoredBlocks;
 use tsubame_config::Config;
+use tsubame_storage::extension::RdbExtension;
 use tsubame_storage::keyspace::Usage;
-use tsubame_storage::rdb::{
-    Encoder, FEED_AUX_FIELD, Format, SEARCH_AUX_FIELD, SEARCH_GRAPH_AUX_FIELD,
-};
+use tsubame_storage::rdb::{Encoder, Format};
 use tsubame_storage::tier::Tier;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::load::{LoadError, LoadOptions, LoadStats, load_checkpoint};
 use super::save::{has_complete_data, rdb_path, unsaved_changes};
+use super::snapshot::SavedDefinitions;
 use super::{Persistence, aof};
 use crate::server::{RejectReason, Server};
 
 /// Its version also covers the formats of records and of references to them.
 const MAGIC: &[u8] = b"Tsubame checkpoint, version 4\n";
-
-/// With the value `1`, the following strings are references. `0` ends them.
-pub(super) const STUBS_AUX_FIELD: &str = "tsubame-stubs";
 
 /// The fingerprint includes this many bytes from each end of a file.
 const SAMPLE_BYTES: u64 = 64 << 10;
@@ -218,19 +215,8 @@ fn write_stream(server: &Server, out: &mut impl Write) -> io::Result<()> {
     for (name, value) in server.replication_aux_fields() {
         encoder.aux(&mut bytes, name, &value);
     }
-    for statement in server.search.catalog().statements() {
-        encoder.aux(&mut bytes, SEARCH_AUX_FIELD, statement);
-    }
-    for message in server.engine.store.outboxes.save(|_| true).messages() {
-        encoder.aux(&mut bytes, FEED_AUX_FIELD, message);
-        out.write_all(&std::mem::take(&mut bytes))?;
-    }
-    server.search.catalog().save_graphs(|piece| {
-        encoder.aux(&mut bytes, SEARCH_GRAPH_AUX_FIELD, piece);
-        out.write_all(&std::mem::take(&mut bytes))
-    })?;
-    let functions = server.scripting.functions.get();
-    functions.libraries().for_each(|library| encoder.function(&mut bytes, &library.code));
+    out.write_all(&std::mem::take(&mut bytes))?;
+    SavedDefinitions::capture(server).write(server, encoder, |piece| out.write_all(piece))?;
     let (shards, now_ms) = (&server.engine.store.shards, unix_ms());
     let mut held = shards.held_without_barrier();
     if !(0..shards.count()).all(|shard| shards.try_lock(&mut held, shard)) {
@@ -241,7 +227,7 @@ fn write_stream(server: &Server, out: &mut impl Write) -> io::Result<()> {
     dbs.retain(|(_, db)| !db.is_empty());
     dbs.compact_sort_by_key(|(number, _)| *number);
     for are_stubs in [true, false] {
-        encoder.aux(&mut bytes, STUBS_AUX_FIELD, if are_stubs { "1" } else { "0" });
+        encoder.aux(&mut bytes, RdbExtension::Stubs.tag(), if are_stubs { "1" } else { "0" });
         for parts in dbs.chunk_by(|a, b| a.0 == b.0) {
             encoder.select_db(&mut bytes, parts[0].0.into());
             encoder.resize_db(&mut bytes, parts.iter().map(|(_, db)| db.len() as u64).sum(), 0);

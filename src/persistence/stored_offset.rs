@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use tsubame_base::protocol::parse_u64;
 use tsubame_storage::aof::check::has_rdb_magic;
-use tsubame_storage::aof::reader::{Annotation, CommandReader, ReadError};
-use tsubame_storage::oplog::RecordKind;
+use tsubame_storage::aof::reader::{CommandReader, ReadError};
+use tsubame_storage::oplog::{Annotation, RecordKind};
 use tsubame_storage::rdb::{Item, Parser};
 
 use super::{Persistence, aof, rdb_path};

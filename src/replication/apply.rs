@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tsubame_acl::Account;
 use tsubame_base::protocol::RespVersion;
 use tsubame_base::sys::unix_ms;
-use tsubame_storage::oplog::{LogDecoder, LogFormat, RecordBatch, RecordKind};
+use tsubame_storage::oplog::{DecodeError, LogDecoder, LogFormat, RecordBatch, RecordKind};
 use tsubame_transport::peer::{PeerConnection, PeerError};
 
 use super::peer::ClientRegistration;
@@ -124,8 +124,10 @@ impl BatchSplitter {
         if let Some(db) = self.unknown_db {
             return Err(LinkError::UnknownDatabase(db.into()));
         }
-        let decoded = self.decoder.decode();
-        let decoded = decoded.map_err(|error| LinkError::InvalidStream(error.to_string()))?;
+        let decoded = self.decoder.decode().map_err(|error| match error {
+            DecodeError::Extension(error) => LinkError::Extension(error),
+            error => LinkError::InvalidStream(error.to_string()),
+        })?;
         let Some(record) = decoded else { return Ok(false) };
         match record.kind {
             RecordKind::Select(db) if !(0..i32::from(self.databases)).contains(&db) => {

@@ -143,7 +143,11 @@ impl BatchPlan {
                         allows_task = false;
                     }
                 },
-                _ => {}
+                RecordKind::DropSlot(_)
+                | RecordKind::Keepalive
+                | RecordKind::ReplConf { .. }
+                | RecordKind::SyncSlots
+                | RecordKind::Annotation => {}
             }
             if !in_transaction {
                 if allows_task && has_undeclared_keys && commands.len() > unit.command_index + 1 {

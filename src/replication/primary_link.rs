@@ -9,6 +9,7 @@ use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tsubame_config::{UnsupportedCommand, VALKEY_VERSION};
+use tsubame_storage::extension::UnknownExtension;
 use tsubame_transport::log_protocol_error;
 use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
 
@@ -63,6 +64,8 @@ pub(super) enum LinkError {
          'databases'"
     )]
     UnknownDatabase(i64),
+    #[error(transparent)]
+    Extension(UnknownExtension),
     #[error("the primary sent a command that this server cannot apply")]
     Halted,
     #[error("a command of the primary needs a value that tiered storage cannot read")]
@@ -146,7 +149,7 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
                 tracing::warn!("Requesting a full synchronization: {error}");
                 link.needs_full_sync = true;
             }
-            LinkError::UnknownDatabase(_) | LinkError::Halted => {
+            LinkError::UnknownDatabase(_) | LinkError::Extension(_) | LinkError::Halted => {
                 link.wait_while_halted(&error).await
             }
             _ if was_up => {
@@ -176,7 +179,11 @@ fn is_failed_sync(server: &Server, error: &LinkError) -> bool {
     match error {
         LinkError::Rejected { command: "PSYNC", answer: reply } => reply.is_error("ERR"),
         LinkError::InvalidStream(_) => true,
-        LinkError::UnknownDatabase(_) | LinkError::Halted if server.strong().is_some() => true,
+        LinkError::UnknownDatabase(_) | LinkError::Extension(_) | LinkError::Halted
+            if server.strong().is_some() =>
+        {
+            true
+        }
         _ => matches!(link, Some(LinkState::Sync { .. })),
     }
 }
@@ -212,8 +219,13 @@ impl PrimaryLink {
     async fn wait_while_halted(&mut self, error: &LinkError) {
         let Server { config, replication, engine, .. } = &*self.server;
         let oplog = &engine.oplog;
-        if let LinkError::UnknownDatabase(_) = error {
-            let (command, offset) = ("select".to_owned(), oplog.end());
+        let unreadable = match error {
+            LinkError::UnknownDatabase(_) => Some("select"),
+            LinkError::Extension(error) => Some(&*error.tag),
+            _ => None,
+        };
+        if let Some(name) = unreadable {
+            let (command, offset) = (name.to_owned(), oplog.end());
             replication.record_halt(
                 self.generation,
                 Halt { command, offset, has_diverged: false, is_skippable: false },
@@ -221,6 +233,7 @@ impl PrimaryLink {
         }
         let remedy = match self.server.strong() {
             Some(_) => "Requesting a full synchronization",
+            None if matches!(error, LinkError::Extension(_)) => "Upgrade this server",
             None => "See 'replica-on-unsupported-command' for ways to continue",
         };
         tracing::error!(

@@ -12,6 +12,7 @@ use tokio::task::{self, AbortHandle};
 use tokio::time::timeout;
 use tsubame_base::sys::monotonic_ms;
 use tsubame_config::ClientClass;
+use tsubame_storage::extension::unknown_tag;
 use tsubame_transport::ticker::Ticker;
 
 use super::failover::FailoverDecision;
@@ -293,6 +294,11 @@ impl ReplicationService {
         if !is_silent && now_ms.saturating_sub(self.last_ping_ms) >= period_ms {
             self.last_ping_ms = now_ms;
             self.server.broadcast_to_replicas(&["PING"]);
+        }
+        if !is_silent
+            && let Some(tag) = unknown_tag(self.server.config.send_unknown_extension.get())
+        {
+            self.server.broadcast_to_replicas(&["PING", tag]);
         }
     }
 

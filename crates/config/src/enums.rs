@@ -79,6 +79,8 @@ choices! {
     SanitizePayload { No = "no", Yes = "yes", Clients = "clients" }
     /// What a replica does with a command of its primary that it does not support.
     UnsupportedCommand { Stop = "stop", Resync = "resync", Skip = "skip" }
+    /// The kind of unknown format extension with which a test simulates a later version.
+    SendUnknownExtension { No = "no", Optional = "optional", Required = "required" }
     /// Whether TLS clients must present a certificate.
     TlsAuthClients { No = "no", Yes = "yes", Optional = "optional" }
     /// The field of a client certificate that holds the user name.

@@ -701,6 +701,10 @@ directives! {
     search_timeout: Int<u64> = int("search-timeout", 60_000, 0, i64::MAX),
     /// Threads for search queries. Their number follows `threads`.
     search_workers: Int = int("search-workers", 0, 0, 8192).without_effect(),
+    // Specific to Tsubame.
+    /// For tests: adds an unknown format extension to files and to messages for other nodes.
+    send_unknown_extension: Enum<SendUnknownExtension> =
+        choice("send-unknown-extension", SendUnknownExtension::No).hidden().immutable(),
     // The next three directives are specific to Tsubame.
     /// Sentinel port announced to clients by the other members of the replication group.
     sentinel_announce_port: Int = int("sentinel-announce-port", 0, 0, 65535).immutable(),

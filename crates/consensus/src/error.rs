@@ -14,6 +14,8 @@ pub enum ConsensusError {
     NotRunning(NodeId),
     #[error("Node {0} is not a Tsubame server that supports consensus")]
     Foreign(NodeId),
+    #[error("Consensus message version {1} requires a newer version of Tsubame on node {0}")]
+    UnknownVersion(NodeId, u8),
     #[error("The cluster does not use strong consistency")]
     NotStrong,
     #[error("The cluster metadata has changed meanwhile. Try again.")]

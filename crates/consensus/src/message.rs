@@ -1,4 +1,7 @@
 //! The requests and responses between nodes. Each is one JSON document in an RPC frame.
+//!
+//! Older nodes skip a new field and do not send it, so it needs a default. See
+//! `docs/internals/private-formats.md`.
 
 use std::collections::BTreeSet;
 

@@ -18,6 +18,7 @@ pub(crate) const VOTERS_MAX: usize = 5;
 
 /// The committed state of the consensus group. Of two copies, the higher revision is the newer one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Metadata {
     /// A random number that identifies the cluster.
     pub(crate) cluster: u64,
@@ -50,6 +51,7 @@ pub enum Mode {
 
 /// The last choice of voters by an operator or a tool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct VoterChoice {
     /// [`Metadata::members_of_large_shards`] at that time.
     pub(crate) candidates: BTreeSet<NodeId>,
@@ -67,6 +69,7 @@ pub struct Member {
 
 /// A process that is to become the primary of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Candidate {
     pub(crate) member: Member,
     /// A random number that changes with each start of the process.
@@ -74,6 +77,7 @@ pub struct Candidate {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Shard {
     /// The revision of the last change to this record.
     pub(crate) version: u64,
@@ -95,6 +99,7 @@ pub(crate) struct Shard {
 
 /// An entry of the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum Change {
     /// The first entry of a log.
     Create(Box<Metadata>),
@@ -147,6 +152,7 @@ pub enum Change {
 
 /// A change to the record of one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub enum Update {
     SetMembers(BTreeSet<Member>),
     Elect {

@@ -1,7 +1,7 @@
 //! Sends requests to other nodes, and reads theirs.
 //!
 //! The first frame of a connection holds the node IDs of the caller and the callee. Requests and
-//! responses then alternate.
+//! responses then alternate. Each consists of a version byte and a JSON document.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,11 +16,18 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 use tsubame_cluster::bus::BusHost;
 use tsubame_cluster::{ClusterHandle, NodeId};
+use tsubame_config::SendUnknownExtension;
 use tsubame_transport::log_protocol_error;
 
 use crate::ConsensusError;
 use crate::env::{RpcStream, probe_port};
 use crate::message::{Payload, Request};
+
+/// The version of the messages. See `docs/internals/private-formats.md`.
+const VERSION: u8 = 1;
+
+/// An unknown version is logged at most once in this time, because heartbeats repeat it.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 const FRAME_BYTES_MAX: usize = 64 << 20;
 
@@ -36,6 +43,8 @@ pub(crate) struct Transport {
     source: Option<IpAddr>,
     idle: Mutex<BTreeMap<NodeId, Vec<(RpcStream, Instant)>>>,
     has_logged_refusal: AtomicBool,
+    version_logged_at: Mutex<Option<Instant>>,
+    unknown_extension: SendUnknownExtension,
 }
 
 struct Response {
@@ -48,8 +57,17 @@ impl Transport {
         cluster: Arc<ClusterHandle>,
         bus: Arc<dyn BusHost>,
         source: Option<IpAddr>,
+        unknown_extension: SendUnknownExtension,
     ) -> Self {
-        Self { cluster, bus, source, idle: Mutex::default(), has_logged_refusal: false.into() }
+        Self {
+            cluster,
+            bus,
+            source,
+            idle: Mutex::default(),
+            has_logged_refusal: false.into(),
+            version_logged_at: Mutex::default(),
+            unknown_extension,
+        }
     }
 
     /// Sends a request and waits for its response. The node may receive the request twice.
@@ -59,14 +77,15 @@ impl Transport {
         request: &Request,
         time_limit: Duration,
     ) -> Result<T, ConsensusError> {
-        let response = timeout(time_limit, self.round_trip(node, &encode(request))).await;
+        let request = self.add_version(&encode(request));
+        let response = timeout(time_limit, self.round_trip(node, &request)).await;
         let response = response.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let Response { bytes, is_authenticated } =
             response.map_err(|error| match error.kind() {
                 io::ErrorKind::ConnectionRefused => ConsensusError::NotRunning(node),
                 _ => ConsensusError::Unreachable(node, error.to_string()),
             })?;
-        self.admit(decode(&bytes)?, is_authenticated)
+        self.admit(decode(self.strip_version(&bytes, node.as_bytes())?)?, is_authenticated)
     }
 
     /// Answers the requests of an inbound connection until it fails.
@@ -88,11 +107,15 @@ impl Transport {
             if !is_allowed() {
                 break;
             }
-            let response = match self.admit(parse(&request)?, stream.is_authenticated()) {
+            let request = match self.strip_version(&request, caller) {
+                Ok(json) => self.admit(parse(json)?, stream.is_authenticated()),
+                Err(error) => Err(error),
+            };
+            let response = match request {
                 Ok(request) => timeout(IDLE_TIMEOUT, handle(request)).await?,
                 Err(error) => encode(&Err::<(), _>(error)),
             };
-            timeout(IDLE_TIMEOUT, stream.send(&response)).await??;
+            timeout(IDLE_TIMEOUT, stream.send(&self.add_version(&response))).await??;
         }
         Ok(())
     }
@@ -135,6 +158,37 @@ impl Transport {
         let error = self.unauthenticated();
         if !self.has_logged_refusal.swap(true, Ordering::Relaxed) {
             tracing::warn!("Refused a message from another node: {error}");
+        }
+        Err(error)
+    }
+
+    fn add_version(&self, json: &[u8]) -> Vec<u8> {
+        match self.unknown_extension {
+            SendUnknownExtension::No => [&[VERSION], json].concat(),
+            SendUnknownExtension::Optional => {
+                let json = String::from_utf8_lossy(json);
+                let json = json.replace(r#""status":{"#, r#""status":{"test":[1],"#);
+                [&[VERSION], json.as_bytes()].concat()
+            }
+            SendUnknownExtension::Required => [&[u8::MAX], json].concat(),
+        }
+    }
+
+    /// Returns the JSON document of a frame from the node `sender`.
+    fn strip_version<'a>(
+        &self,
+        frame: &'a [u8],
+        sender: &[u8],
+    ) -> Result<&'a [u8], ConsensusError> {
+        let Some((&version, json)) = frame.split_first() else { return Ok(frame) };
+        if version == VERSION {
+            return Ok(json);
+        }
+        let error = ConsensusError::UnknownVersion(*self.cluster.map().my_id(), version);
+        let mut logged_at = self.version_logged_at.lock();
+        if logged_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *logged_at = Some(Instant::now());
+            log_protocol_error(format_args!("node {}", sender.escape_ascii()), &error);
         }
         Err(error)
     }

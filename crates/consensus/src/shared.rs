@@ -34,6 +34,7 @@ pub struct Blob(Arc<[u8]>);
 
 /// The users, functions and settings that all nodes use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct SharedConfig {
     /// The number of changes so far.
     pub version: u64,
@@ -44,6 +45,7 @@ pub struct SharedConfig {
 
 /// A change to one section. It has no effect on any other version than the one that it names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct SharedChange {
     version: u64,
     request: u64,

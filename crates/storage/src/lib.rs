@@ -5,6 +5,7 @@
 
 pub mod aof;
 mod checksum;
+pub mod extension;
 pub mod feed;
 mod key;
 pub mod keyspace;

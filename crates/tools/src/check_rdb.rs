@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use tsubame_base::sys::unix_ms;
 use tsubame_config::Config;
 use tsubame_scripting::functions::LibrarySource;
+use tsubame_storage::extension::RdbExtension;
 use tsubame_storage::keyspace::FromConfig;
 use tsubame_storage::rdb::{Dialect, Item, Parser, RdbError, Record};
 use tsubame_types::Limits;
@@ -85,10 +86,11 @@ fn check(
             }
         });
         match item? {
-            Item::Aux { name, value }
-                if name == tsubame_storage::rdb::SEARCH_GRAPH_AUX_FIELD.as_bytes() =>
-            {
+            Item::Extension(RdbExtension::SearchGraph, value) => {
                 report(out, *offset, &format!("{} bytes of a search graph", value.len()));
+            }
+            Item::Extension(extension, value) => {
+                report(out, *offset, &format!("{} = {}", extension.tag(), value.escape_ascii()));
             }
             Item::Aux { name, value } => {
                 let (name, value) = (name.escape_ascii(), value.escape_ascii());

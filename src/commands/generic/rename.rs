@@ -4,7 +4,6 @@ use smallvec::{SmallVec, smallvec};
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Change, Key, KeyEvent, KeyRef, Obj};
 
-use super::bless::set_blessed;
 use crate::commands::cost::{copy_steps, offload_if_expensive};
 use crate::commands::time_series::RenamedLinks;
 use crate::commands::{
@@ -125,10 +124,6 @@ fn rename_generic(cx: &mut Cx<'_>, args: &Args<'_>, replace: bool) -> Result<boo
         return Err(CommandError::NoSuchKey);
     }
     if from.bytes == to.bytes {
-        if cx.is_replay() {
-            // See `Keyspace::propagate_blessed`.
-            set_blessed(&mut cx.ks, &from, !replace)?;
-        }
         return Ok(replace);
     }
     let old_kind = cx.ks.touch(&to).map(KeyRef::kind);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tsubame_base::shard::ShardSet;
 use tsubame_cluster::SlotSet;
+use tsubame_storage::extension::LogExtension;
 use tsubame_storage::feed::{Action, Message, SavedRecords};
-use tsubame_storage::oplog::write_command;
 
 use super::import::must_wait_for_pause;
 use crate::dispatch::{ReplayBatch, on_worker};
@@ -35,7 +35,7 @@ pub(super) async fn committed_records(server: &Server, slots: SlotSet) -> Option
 
 /// Appends the commands that give the records to the target.
 pub(super) fn write_records(records: &SavedRecords, out: &mut Vec<u8>) {
-    records.messages().for_each(|message| write_command(out, [&b"PING"[..], &message].into_iter()));
+    records.messages().for_each(|message| LogExtension::Feed.write(out, &message));
 }
 
 /// Adds the records in a batch from the source to the outboxes. Returns `false` if this node is no

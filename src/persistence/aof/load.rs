@@ -24,8 +24,9 @@ use tsubame_base::sys::error_text;
 use tsubame_config::Config;
 use tsubame_storage::aof::check::has_rdb_magic;
 use tsubame_storage::aof::manifest::{Manifest, ManifestEntry, ManifestError};
-use tsubame_storage::aof::reader::{Annotation, Block, CommandReader, ReadError, own_bytes_header};
-use tsubame_storage::oplog::{Record, RecordKind};
+use tsubame_storage::aof::reader::{Block, CommandReader, ReadError};
+use tsubame_storage::extension::{AofExtension, UnknownExtension};
+use tsubame_storage::oplog::{Annotation, Record, RecordKind};
 
 use super::files::{AofLocation, open_locked};
 use super::tail::CorruptTail;
@@ -73,6 +74,8 @@ pub enum AofError {
     Command { file: String, error: CommandError },
     #[error("Error reading the append only file {file}, error: unknown command '{name}'")]
     UnknownCommand { file: String, name: String },
+    #[error("Error reading the append only file {file} at offset {at}: {error}")]
+    Extension { file: String, at: u64, error: UnknownExtension },
     #[error("Unrecoverable error reading the append only file {file}: {}", error_text(.error))]
     Read { file: String, error: io::Error },
     #[error(
@@ -257,7 +260,7 @@ struct FileLoader<'a> {
 
 /// The part of the replication stream that one file holds, as far as the file records it.
 struct LoadedPart {
-    /// The offset in the first `#LOG` annotation.
+    /// The offset in the first `#tsubame-log` annotation.
     start: Option<u64>,
     /// The position after the last command.
     end: LogPosition,
@@ -335,6 +338,9 @@ impl FileLoader<'_> {
             Err(FileError::Read(ReadError::Io(error))) => {
                 Err(AofError::Read { file: file(), error })
             }
+            Err(FileError::Read(ReadError::Extension { at, error })) => {
+                Err(AofError::Extension { file: file(), at, error })
+            }
             Err(FileError::Read(ReadError::Malformed { at, .. })) => {
                 let start = replayer.discarded_multi_at.unwrap_or(at);
                 self.remove_tail(CorruptTail { start, invalid_at: at }, is_last)
@@ -358,7 +364,7 @@ impl FileLoader<'_> {
             return Ok(());
         }
         let mut file = OpenOptions::new().append(true).open(self.path)?;
-        file.write_all(own_bytes_header(0).as_bytes()).inspect_err(|_| _ = file.set_len(len))
+        file.write_all(&AofExtension::OwnBytes.line(0)).inspect_err(|_| _ = file.set_len(len))
     }
 
     fn remove_tail(&self, tail: CorruptTail, is_last: bool) -> Result<(), AofError> {
@@ -410,7 +416,7 @@ struct PendingCommand {
     /// The index of its block in the batch.
     block: u32,
     record: Record,
-    /// A `#TSUBAME` header covers it.
+    /// A `#tsubame-own` header covers it.
     is_own: bool,
 }
 
@@ -488,11 +494,11 @@ struct Replayer<'a> {
     feed_messages: Vec<Vec<u8>>,
     /// The file offset of the incomplete transaction in which the replay has ended.
     discarded_multi_at: Option<u64>,
-    /// The current replication position, if the file has `#LOG` annotations.
+    /// The current replication position, if the file has `#tsubame-log` annotations.
     log: LogPosition,
     /// The offset in the first of them.
     first_offset: Option<u64>,
-    /// The file offset up to which the last `#TSUBAME` header applies.
+    /// The file offset up to which the last `#tsubame-own` header applies.
     own_end: u64,
     lost: LostWrites,
     done: Sender<LostWrites>,
@@ -632,7 +638,10 @@ impl<'a> Replayer<'a> {
                 }
                 RecordKind::Feed => self.feed_messages.push(block.args(record).at(1).to_vec()),
                 RecordKind::Annotation => self.annotate(&block, record)?,
-                _ => {}
+                RecordKind::DropSlot(_)
+                | RecordKind::Keepalive
+                | RecordKind::ReplConf { .. }
+                | RecordKind::SyncSlots => {}
             }
             if !self.feed_messages.is_empty() && self.multi.is_none() {
                 let outboxes = &self.server.engine.store.outboxes;
@@ -669,7 +678,7 @@ impl<'a> Replayer<'a> {
             Some(Annotation::OwnBytes(len)) => {
                 self.own_end = len.saturating_add(block.offset + record.bytes().end as u64);
             }
-            _ => {}
+            Some(Annotation::ReplayTime(_) | Annotation::Timestamp(_)) | None => {}
         }
         Ok(())
     }

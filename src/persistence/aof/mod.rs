@@ -187,7 +187,7 @@ impl Aof {
         self.schedule(range.start, Event::Omit(range.end));
     }
 
-    /// Writes a `#TIME` line at `offset`. Called before the following commands are logged.
+    /// Writes a `#tsubame-time` line at `offset`. Called before the following commands are logged.
     pub fn record_replay_time(&self, offset: u64, time_ms: u64) {
         self.schedule(offset, Event::ReplayTime(time_ms));
     }

@@ -70,7 +70,9 @@ impl CorruptTail {
         let rest = file.take(end.saturating_sub(self.invalid_at));
         match CommandReader::new(rest, self.invalid_at, Vec::new()).next_block() {
             Ok(None) | Err(ReadError::Truncated { .. }) => Ok(true),
-            Ok(Some(_)) | Err(ReadError::Malformed { .. }) => Ok(false),
+            Ok(Some(_)) | Err(ReadError::Malformed { .. } | ReadError::Extension { .. }) => {
+                Ok(false)
+            }
             Err(ReadError::Io(error)) => Err(error),
         }
     }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{error_text, monotonic_ms, unix_ms};
 use tsubame_config::AppendFsync;
-use tsubame_storage::aof::reader::own_bytes_header;
+use tsubame_storage::extension::{AofExtension, unknown_tag};
 use tsubame_storage::oplog::{Reader, write_command};
 
 use super::append::{Appender, WriteFailure};
@@ -104,9 +104,9 @@ fn select_command(db: u16) -> SharedBytes {
     bytes.into()
 }
 
-/// Encodes a `#LOG` annotation, which gives the replication position of the following commands.
+/// Encodes the annotation with the replication position of the following commands.
 fn log_annotation(id: ReplId, offset: u64) -> SharedBytes {
-    format!("#LOG:{id} {offset}\r\n").into_bytes().into()
+    AofExtension::LogPosition.line(format_args!("{id} {offset}")).into()
 }
 
 /// An action that the writer performs when it reaches a log offset.
@@ -119,7 +119,7 @@ pub(super) enum Event {
     ReplId(ReplId),
     /// Skips the log up to this offset.
     Omit(u64),
-    /// Writes a `#TIME` annotation.
+    /// Writes a `#tsubame-time` annotation.
     ReplayTime(u64),
 }
 
@@ -222,10 +222,10 @@ impl AofWriter {
                         self.events.push_front((self.offset, Event::Omit(end)));
                         break;
                     }
-                    // The `#LOG` line below keeps the replication offset correct after a restart.
+                    // The annotation below keeps the replication offset correct after a restart.
                 }
                 Some((_, Event::ReplayTime(time_ms))) => {
-                    self.file.push(format!("#TIME:{time_ms}\r\n").into_bytes().into());
+                    self.file.push(AofExtension::ReplayTime.line(time_ms).into());
                 }
                 None => break,
             }
@@ -253,9 +253,14 @@ impl AofWriter {
                 self.file.push(format!("#TS:{timestamp}\r\n").into_bytes().into());
             }
         }
+        if len > 0
+            && let Some(tag) = unknown_tag(server.config.send_unknown_extension.get())
+        {
+            self.file.push(format!("#{tag}:\r\n").into_bytes().into());
+        }
         // A command sets the flag before it is logged.
         if len > 0 && server.status.has_diverging_writes.load(Ordering::Relaxed) {
-            let mut bytes = own_bytes_header(len).into_bytes();
+            let mut bytes = AofExtension::OwnBytes.line(len);
             // Each buffer takes a system call.
             while len <= JOINED_BYTES_MAX
                 && let Some(part) = self.take_part(limit)

@@ -13,10 +13,10 @@ use tsubame_cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, OpenSlot, decode_open_sl
 use tsubame_cluster::{NodeId, SLOTS};
 use tsubame_config::Config;
 use tsubame_scripting::functions::{FunctionEngine, Registry};
+use tsubame_storage::extension::RdbExtension;
+use tsubame_storage::feed::Message;
 use tsubame_storage::keyspace::FromConfig;
-use tsubame_storage::rdb::{
-    FEED_AUX_FIELD, Item, Parser, RdbError, Record, SEARCH_AUX_FIELD, SEARCH_GRAPH_AUX_FIELD,
-};
+use tsubame_storage::rdb::{Item, Parser, RdbError, Record};
 use tsubame_types::Limits;
 
 use super::batch::{Batch, DecoderPool, LoadContext, must_compress};
@@ -26,8 +26,6 @@ use super::{
 };
 use crate::dispatch::under_barrier;
 use crate::persistence::Persistence;
-use crate::persistence::checkpoint::STUBS_AUX_FIELD;
-use crate::persistence::snapshot::{COMPRESSED_AUX_FIELD, LOST_SLOTS_AUX_FIELD};
 use crate::server::Server;
 use crate::server::search::Catalog;
 use crate::server::slot_migrations::{MigrationState, RedisImport, SlotRanges};
@@ -146,7 +144,7 @@ impl<'a> Loader<'a> {
                 }
                 error => LoadError::Corrupt { error, at: parser.position() },
             })?;
-            if self.may_resume_log && !matches!(item, Item::Aux { .. }) {
+            if self.may_resume_log && !matches!(item, Item::Aux { .. } | Item::Extension(..)) {
                 // The aux fields come first, so the position is known by now.
                 self.may_resume_log = false;
                 self.resume_log()?;
@@ -172,14 +170,8 @@ impl<'a> Loader<'a> {
                     self.batch.db = db.ok_or(LoadError::Databases(store.databases()))?;
                     self.batch.keys_per_table = 0;
                 }
-                Item::Aux { name, value } if name == SEARCH_AUX_FIELD.as_bytes() => {
-                    self.indexes.restore(value)?;
-                }
-                Item::Aux { name, value } if name == SEARCH_GRAPH_AUX_FIELD.as_bytes() => {
-                    self.indexes.restore_graph(&value);
-                }
-                Item::Aux { name, value } if name == FEED_AUX_FIELD.as_bytes() => {
-                    self.feed_messages.push(value);
+                Item::Extension(extension, value) => {
+                    self.add_extension(extension, value, parser)?
                 }
                 Item::Aux { name, value } => {
                     log_aux_field(&name, &value);
@@ -189,24 +181,6 @@ impl<'a> Loader<'a> {
                         && import.state == MigrationState::OnPrimary
                     {
                         self.importing.push((import.name, import.ranges));
-                    }
-                    if name == STUBS_AUX_FIELD.as_bytes() {
-                        self.dispatch_batch()?;
-                        self.batch.blocks = self.blocks.take_if(|_| value == b"1");
-                    }
-                    if name == LOST_SLOTS_AUX_FIELD.as_bytes() && self.dry_run.is_none() {
-                        let drops = &self.server.engine.store.replayed_drops;
-                        parse_slots(&String::from_utf8_lossy(&value))
-                            .iter()
-                            .for_each(|slot| drops.insert(slot));
-                    }
-                    if name == COMPRESSED_AUX_FIELD.as_bytes() {
-                        let used = parse_i64(&value).unwrap_or(0).max(0) as u64;
-                        self.server
-                            .memory
-                            .loaded_bytes_max
-                            .store(used + used / 4, Ordering::Relaxed);
-                        parser.split_values_with_nodes();
                     }
                     if name == OPEN_SLOTS_AUX_FIELD.as_bytes() {
                         self.open_slots = decode_open_slots(&String::from_utf8_lossy(&value));
@@ -230,6 +204,38 @@ impl<'a> Loader<'a> {
             }
             Persistence::of(self.server).loading.bytes.store(parser.position(), Ordering::Relaxed);
         }
+    }
+
+    fn add_extension<R: Read>(
+        &mut self,
+        extension: RdbExtension,
+        value: Vec<u8>,
+        parser: &mut Parser<R>,
+    ) -> Result<(), LoadError> {
+        match extension {
+            RdbExtension::Search => self.indexes.restore(value)?,
+            RdbExtension::SearchGraph => self.indexes.restore_graph(&value),
+            RdbExtension::Feed if Message::parse(&value).is_none() => {
+                let error = RdbError::Malformed("invalid message of a change feed");
+                return Err(LoadError::Corrupt { error, at: parser.position() });
+            }
+            RdbExtension::Feed => self.feed_messages.push(value),
+            RdbExtension::LostSlots if self.dry_run.is_some() => {}
+            RdbExtension::LostSlots => {
+                let slots = parse_slots(&String::from_utf8_lossy(&value));
+                slots.iter().for_each(|slot| self.server.engine.store.replayed_drops.insert(slot));
+            }
+            RdbExtension::CompressedMemory => {
+                let used = parse_i64(&value).unwrap_or(0).max(0) as u64;
+                self.server.memory.loaded_bytes_max.store(used + used / 4, Ordering::Relaxed);
+                parser.split_values_with_nodes();
+            }
+            RdbExtension::Stubs => {
+                self.dispatch_batch()?;
+                self.batch.blocks = self.blocks.take_if(|_| value == b"1");
+            }
+        }
+        Ok(())
     }
 
     /// Skips an aux record of a module. Dropping real data requires `rdb-skip-module-aux`.

@@ -13,6 +13,7 @@
 
 mod cold_nodes;
 mod copier;
+mod definitions;
 mod large;
 mod limit;
 mod retained;
@@ -30,14 +31,14 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 use tsubame_base::sys::unix_ms;
 use tsubame_cluster::nodes_conf::push_slots;
-use tsubame_scripting::functions::Registry;
-use tsubame_storage::feed::SavedRecords;
+use tsubame_storage::extension::RdbExtension;
 use tsubame_storage::keyspace::{Block, EntrySink};
 use tsubame_storage::rdb::{Checksum, Encoder, Format, Unsupported};
 use tsubame_storage::stats::ScratchThread;
 use tsubame_storage::tier::ColdReadError;
 
 use self::copier::{Copier, Fragment, SharedState};
+pub(super) use self::definitions::SavedDefinitions;
 use self::limit::{CopyLimit, STALL_TIMEOUT};
 use self::spool::Spool;
 use self::stream::{Sequencer, SnapshotWriter};
@@ -127,13 +128,6 @@ pub enum SnapshotError {
     Io(#[from] io::Error),
 }
 
-/// The RDB auxiliary field with the ranges of slots whose keys a snapshot leaves out. A primary
-/// that loads it must log their drop, because its replicas may still have them.
-pub(super) const LOST_SLOTS_AUX_FIELD: &str = "tsubame-lost-slots";
-
-/// The memory in use, in bytes, if compression has saved much. The data may then not fit without it.
-pub(super) const COMPRESSED_AUX_FIELD: &str = "tsubame-compressed-mem";
-
 /// The server state that was captured at the snapshot point.
 #[derive(Debug, Clone)]
 pub struct SnapshotPoint {
@@ -141,11 +135,7 @@ pub struct SnapshotPoint {
     pub format: Format,
     /// The number of changes since startup.
     pub changes: u64,
-    libraries: Arc<Registry>,
-    /// The commands that define the search indexes.
-    search_statements: Vec<Vec<u8>>,
-    /// The undelivered records of change feeds.
-    feed_records: SavedRecords,
+    definitions: SavedDefinitions,
     /// For each database, the number of keys and the number of keys with an expiry time.
     db_sizes: Vec<(usize, usize)>,
     aux_fields: Vec<(&'static str, String)>,
@@ -318,25 +308,15 @@ fn create_snapshot_point(
     }
     let changes = server.total(|worker| worker.dirty.get());
     let importing = server.slot_migrations.active_imports();
-    let libraries = server.scripting.functions.get();
     // The running transaction may have flushed the database.
     apply_index_reset(&server, &mut executor.keyspace(0));
     let mut aux_fields = at_snapshot_point(executor);
     if let Some(slots) = &copier.lost_slots {
         let mut ranges = String::new();
         push_slots(&mut ranges, slots);
-        aux_fields.push((LOST_SLOTS_AUX_FIELD, ranges));
+        aux_fields.push((RdbExtension::LostSlots.tag(), ranges));
     }
     let format = copier.encoder.format;
-    let (search_statements, db_sizes) = (server.search.catalog().statements(), sizes);
-    Ok(SnapshotPoint {
-        format,
-        changes,
-        libraries,
-        search_statements,
-        feed_records: server.engine.store.outboxes.save(|_| true),
-        db_sizes,
-        aux_fields,
-        importing,
-    })
+    let definitions = SavedDefinitions::capture(&server);
+    Ok(SnapshotPoint { format, changes, definitions, db_sizes: sizes, aux_fields, importing })
 }

@@ -10,11 +10,9 @@ use std::time::{Duration, Instant};
 
 use tsubame_base::sys::unix_ms;
 use tsubame_config::{Config, VALKEY_VERSION};
+use tsubame_storage::extension::RdbExtension;
 use tsubame_storage::keyspace::{Block, Usage};
-use tsubame_storage::rdb::{
-    Checksum, Encoder, FEED_AUX_FIELD, Format, PartEncoder, SEARCH_AUX_FIELD,
-    SEARCH_GRAPH_AUX_FIELD,
-};
+use tsubame_storage::rdb::{Checksum, Encoder, Format, PartEncoder};
 use tsubame_storage::tier::ColdReadError;
 use tsubame_types::snapshot::SnapshotPart;
 
@@ -339,26 +337,14 @@ impl SnapshotWriter<'_> {
         }
         let used = self.server.memory.accounting.counted();
         if self.server.engine.store.compaction.saved_bytes() > used / 8 {
-            encoder.aux(&mut header, super::COMPRESSED_AUX_FIELD, used.to_string());
+            encoder.aux(&mut header, RdbExtension::CompressedMemory.tag(), used.to_string());
         }
-        for statement in &self.point.search_statements {
-            encoder.aux(&mut header, SEARCH_AUX_FIELD, statement);
-        }
-        for message in self.point.feed_records.messages() {
-            encoder.aux(&mut header, FEED_AUX_FIELD, message);
-            self.write(&std::mem::take(&mut header))?;
-        }
-        // A graph is only a hint, so it need not be that of the snapshot point.
-        let catalog = self.server.search.catalog().clone();
-        catalog.save_graphs(|piece| {
-            encoder.aux(&mut header, SEARCH_GRAPH_AUX_FIELD, piece);
-            self.write(&std::mem::take(&mut header))
-        })?;
+        self.write(&std::mem::take(&mut header))?;
+        let (server, point) = (self.server, self.point);
+        point.definitions.write(server, encoder, |piece| self.write(piece))?;
         for import in &self.point.importing {
             encoder.slot_import(&mut header, import.name.as_str(), &import.ranges);
         }
-        let libraries = self.point.libraries.libraries();
-        libraries.for_each(|it| encoder.function(&mut header, &it.code));
         self.write(&header)
     }
 }

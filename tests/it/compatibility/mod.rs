@@ -7,4 +7,5 @@ mod introspection;
 mod lookups;
 mod regressions;
 mod settings;
+mod upgrades;
 mod write_side_effects;

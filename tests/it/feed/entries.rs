@@ -235,7 +235,7 @@ fn only_administrators_define_feeds_or_forge_records() {
     let server = start(FEED);
     let client = &mut server.client();
     // The log has the messages for outboxes in this form.
-    let record = b"tsubame-feed:\0\0\x04feedA\0\0\x02id\x011\x04time\x011\x05event\x03set";
+    let record = b"tsubame-feed.1!:\0\0\x04feedA\0\0\x02id\x011\x04time\x011\x05event\x03set";
     client.call(&[&b"PING"[..], record]);
     assert_eq!(stat(client, "pending") + &stat(client, "appended"), "00");
     assert_replies(client, &[("XADD-RECORDS feed 1 1 x", "-ERR invalid records")]);

@@ -76,6 +76,12 @@ impl Group {
         self.nodes[node].start_again(&self.options[node].split_whitespace().collect::<Vec<_>>());
     }
 
+    /// Shuts a node down, and starts it with additional options.
+    pub(crate) fn restart_with(&mut self, node: usize, options: &str) {
+        let options = format!("{} {options}", self.options[node]);
+        self.nodes[node].restart(&options.split_whitespace().collect::<Vec<_>>());
+    }
+
     pub(crate) fn call(&self, node: usize, line: &str) -> String {
         call_node(&self.nodes[node], line)
     }

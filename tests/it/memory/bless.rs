@@ -2,9 +2,13 @@
 
 use super::eviction::{MB, key_names, pipeline, set_maxmemory, start};
 use crate::backup::Storage;
-use crate::migration::slots::{await_state, migrate, ok, rewrite_aof, run, start_two_nodes};
+use crate::cluster::nodes::form_cluster;
+use crate::migration::slots::{
+    OPTIONS, await_state, migrate, ok, replica_of, rewrite_aof, run, start_two_nodes,
+};
+use crate::replication::links::wait_for;
 use crate::support::commands::{self, assert_replies, call, info};
-use crate::support::{Client, Reply, Server, redis, wait_until};
+use crate::support::{Client, Reply, Server, redis, valkey, wait_until};
 use crate::tools::import;
 
 /// Returns the blessed keys of database 0 in order, and checks that no other one is counted.
@@ -186,6 +190,38 @@ fn migrations_imports_and_restores_keep_the_flag() {
     assert_eq!(blessed(&mut imported.client()), keys[1..]);
     ok(restored, "ACL SETUSER default -bless");
     import::fail(imported, restored, "--replace", "denies BLESS GET");
+}
+
+/// Migrates a slot with two keys, and moves the flag from `{b}1` to `{b}2` meanwhile.
+fn migrate_while_flags_change(source: &Server, target: &Server) {
+    let client = &mut source.client();
+    let lines = "MSET {b}1 v {b}2 v; BLESS SET {b}1 NO-EVICT; DEBUG SLOTMIGRATION PREVENT-PAUSE 1";
+    lines.split("; ").for_each(|line| _ = run(client, line));
+    migrate(source, target);
+    await_state(source, "waiting-to-pause");
+    let lines = "SET c v; BLESS SET c NO-EVICT; MULTI; BLESS CLEAR {b}1 NO-EVICT; \
+        BLESS SET {b}2 NO-EVICT; EXEC; DEBUG SLOTMIGRATION PREVENT-PAUSE 0";
+    lines.split("; ").for_each(|line| _ = run(client, line));
+    await_state(target, "success");
+    assert_eq!(call(&mut target.client(), "EXISTS {b}1 {b}2"), ":2");
+}
+
+#[test]
+fn flag_that_changes_during_a_migration_reaches_the_target_and_its_replica() {
+    let [source, target] = &start_two_nodes();
+    let replica = &replica_of(target, OPTIONS);
+    migrate_while_flags_change(source, target);
+    assert_eq!(blessed(&mut target.client()), ["{b}2"]);
+    wait_for(replica, target);
+    assert_eq!(info(&mut replica.client(), "stats", "blessed_keys"), "1");
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn slot_with_blessed_keys_moves_to_valkey() {
+    let (source, target) = (&Server::start(OPTIONS), &Server::start_binary(&valkey(), OPTIONS));
+    form_cluster(&[source, target]);
+    migrate_while_flags_change(source, target);
 }
 
 /// Redis discards a transaction with an unknown command, and acknowledges it.

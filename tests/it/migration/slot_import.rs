@@ -7,7 +7,7 @@ use crate::migration::slots::{
     OPTIONS, SLOT, await_state, info, keys_in_slot, last_migration, migrate, ok, replica_of, run,
     start_two_nodes,
 };
-use crate::support::{Client, Server, wait_until};
+use crate::support::{Client, Server, allow_protocol_errors, wait_until};
 
 fn send(client: &mut Client, line: &str) {
     client.send(&line.split(' ').collect::<Vec<_>>()).expect("the connection is open");
@@ -62,6 +62,22 @@ fn concurrent_imports_of_different_slots_are_all_hidden() {
         keys_in_slot(target) == ":1" && call_node(target, "CLUSTER COUNTKEYSINSLOT 7365") == ":1"
     });
     assert_eq!(call_node(target, "KEYS *"), "[]");
+}
+
+#[test]
+fn import_skips_an_optional_extension_and_fails_at_a_required_one() {
+    allow_protocol_errors();
+    let [source, target] = &start_two_nodes();
+    let link = &mut target.client();
+    run(link, &establish(source, 0, SLOT));
+    send(link, "PING tsubame-test.1?:x");
+    send(link, "SET {b}key value");
+    wait_until("the key has arrived", || keys_in_slot(target) == ":1");
+    send(link, "PING tsubame-test.1!:x");
+    await_state(target, "failed");
+    assert!(target.log().contains("'tsubame-test.1!' requires a newer version"));
+    wait_until("the key is deleted", || keys_in_slot(target) == ":0");
+    ok(source, "SET {b}key value");
 }
 
 #[test]
@@ -233,7 +249,7 @@ fn replica_drops_a_lost_slot_before_the_first_deletion() {
     assert_eq!(call_node(&source, "CLUSTER KEYSLOT {b}"), format!(":{SLOT}"));
     fill(client);
     wait_until("the replica has the keys", || keys_in_slot(&replica) == ":3");
-    ok(&source, &format!("DEBUG REPLICATE PING tsubame-drop-slot:{SLOT}"));
+    ok(&source, &format!("DEBUG REPLICATE PING tsubame-drop-slot.1!:{SLOT}"));
     wait_until("the replica drops the slot", || keys_in_slot(&replica) == ":0");
 
     // A real migration sends that message first.
@@ -279,7 +295,7 @@ fn aof_drops_a_slot_whose_deletions_are_incomplete() {
     let node = Server::start(&[OPTIONS, &["--appendonly", "yes"]].concat());
     form_cluster(&[&node]);
     ok(&node, "MSET {b}1 old {b}2 old");
-    ok(&node, &format!("DEBUG REPLICATE PING tsubame-drop-slot:{SLOT}"));
+    ok(&node, &format!("DEBUG REPLICATE PING tsubame-drop-slot.1!:{SLOT}"));
     ok(&node, "SET {b}3 new");
     ok(&node, "DEBUG LOADAOF");
     assert_eq!(call_node(&node, "KEYS *"), r#"["{b}3"]"#);
@@ -313,7 +329,7 @@ fn promoted_replica_completes_the_drop_of_a_slot_on_the_former_primary() {
     let [primary, other] = start_two_nodes();
     let replica = replica_of(&primary, OPTIONS);
     ok(&primary, "SET {b}1 old");
-    ok(&primary, &format!("DEBUG REPLICATE PING tsubame-drop-slot:{SLOT}"));
+    ok(&primary, &format!("DEBUG REPLICATE PING tsubame-drop-slot.1!:{SLOT}"));
     assert_eq!(keys_in_slot(&primary), ":1");
     wait_until("all voters know the replica", || {
         node_text(&other, "CLUSTER NODES").contains(" slave ")

@@ -31,6 +31,27 @@ fn append_only_files_are_loaded() {
 }
 
 #[test]
+fn search_indexes_and_feed_records_are_loaded() {
+    let options =
+        ["--cluster-enabled", "yes", "--appendonly", "yes", "--change-feed", "feed match=doc:*"];
+    for fixture in fixtures("extensions") {
+        let server = start_from(&fixture, &options);
+        let client = &mut server.client();
+        wait_until("the indexes are built", || {
+            ["base", "log"]
+                .iter()
+                .all(|it| call(client, &format!("FT.SEARCH {it} * LIMIT 0 0")) == "[:2]")
+        });
+        assert_recorded_replies(&server, &fixture);
+        assert_eq!(call(client, "DEL feed"), ":1");
+        wait_until("the records are delivered", || {
+            let entries = call(client, "XRANGE feed - +");
+            entries.contains("doc:1") && entries.contains("doc:2")
+        });
+    }
+}
+
+#[test]
 fn rewritten_configuration_files_are_loaded() {
     for fixture in fixtures("config") {
         let lines = read(&fixture.join("tsubame.conf"));

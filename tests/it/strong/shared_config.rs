@@ -348,6 +348,7 @@ fn unauthenticated_peer_cannot_supply_shared_configuration() {
     cluster.assert_refused(1, "CLUSTER SHARE USERS", "requires cluster-bus-secret");
 
     let frame = |text: String| [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat();
+    let message = |json: &Value| frame(format!("\x01{json}"));
     let mut peer = TcpStream::connect(("127.0.0.1", cluster.nodes[0].port + 10000)).expect("a bus");
     let ids = frame(cluster.id(1) + &cluster.id(0));
     peer.write_all(&[b"TSrp".to_vec(), ids].concat()).expect("sent");
@@ -363,8 +364,8 @@ fn unauthenticated_peer_cannot_supply_shared_configuration() {
         json!({ "Propose": { "Create": metadata } }),
         json!({ "PrepareVoter": metadata }),
     ] {
-        peer.write_all(&frame(request.to_string())).expect("sent");
-        let expected = frame(json!({ "Err": { "Unauthenticated": cluster.id(0) } }).to_string());
+        peer.write_all(&message(&request)).expect("sent");
+        let expected = message(&json!({ "Err": { "Unauthenticated": cluster.id(0) } }));
         let mut response = vec![0; expected.len()];
         peer.read_exact(&mut response).expect("a response");
         assert_eq!(response, expected, "{request}");

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use futures_util::future::BoxFuture;
 use tsubame_cluster::NodeId;
 use tsubame_cluster::bus::BusHost;
+use tsubame_config::SendUnknownExtension;
 
 use crate::shared::{Blob, Section};
 use crate::{ConsensusError, Fault};
@@ -29,6 +30,8 @@ pub struct Options {
     pub source: Option<IpAddr>,
     /// The stack size for blocking work, which includes loading Lua libraries.
     pub stack_bytes: usize,
+    /// `send-unknown-extension`.
+    pub unknown_extension: SendUnknownExtension,
 }
 
 /// The settings of a member of a replication group.

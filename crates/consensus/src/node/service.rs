@@ -70,7 +70,12 @@ impl Consensus {
         let file = NodeFile::open(&options.path, view.me)?;
         let this = Arc::new(Self {
             gate: Gate::default(),
-            transport: Arc::new(Transport::new(cluster.clone(), host.clone(), options.source)),
+            transport: Arc::new(Transport::new(
+                cluster.clone(),
+                host.clone(),
+                options.source,
+                options.unknown_extension,
+            )),
             runtime: env::start_runtime(options.stack_bytes)?,
             raft: Mutex::new(RaftNode::open(&options.path, view.me)?),
             raft_lifecycle: tokio::sync::Mutex::default(),

@@ -119,6 +119,7 @@ impl Process {
             ignores_users: false,
             source: None,
             stack_bytes: 0,
+            unknown_extension: tsubame_config::SendUnknownExtension::No,
         };
         let consensus = Consensus::start(options, cluster, server.clone()).unwrap();
         server.load(&consensus);

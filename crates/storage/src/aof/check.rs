@@ -9,8 +9,8 @@ use std::path::Path;
 use tsubame_base::sys::error_text;
 
 use super::manifest::{Manifest, ManifestError};
-use super::reader::{Annotation, CommandReader, ReadError};
-use crate::oplog::RecordKind;
+use super::reader::{CommandReader, ReadError};
+use crate::oplog::{Annotation, RecordKind};
 use crate::rdb;
 use crate::rdb::Item;
 
@@ -209,6 +209,10 @@ impl Checker<'_> {
                 Ok(Some(block)) => block,
                 Ok(None) => break,
                 Err(ReadError::Io(error)) => return Err(error.into()),
+                Err(error @ ReadError::Extension { .. }) => {
+                    let path = path.display();
+                    return Err(CheckError::Invalid(format!("Cannot check AOF {path}: {error}")));
+                }
                 Err(ReadError::Truncated { at }) => {
                     scan.error = Some(format!("{at:#18x}: Unexpected end of file"));
                     break;

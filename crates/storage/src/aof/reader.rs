@@ -3,10 +3,11 @@
 use std::io::{self, Read};
 use std::mem;
 
-use tsubame_base::protocol::{Args, Span, parse_i64, parse_u64};
+use tsubame_base::protocol::{Args, Span};
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 
-use crate::oplog::{LogDecoder, LogFormat, Record, RecordBatch};
+use crate::extension::UnknownExtension;
+use crate::oplog::{Annotation, DecodeError, LogDecoder, LogFormat, Record, RecordBatch};
 
 /// The default read size, unless a command is longer.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -15,26 +16,6 @@ const BLOCK_BYTES_MIN: usize = 16 << 10;
 /// The bytes read beyond a large argument, for the short arguments that may follow it. The command
 /// then has a block to itself, which the stored value can share without a copy.
 const TAIL_BYTES: usize = 64;
-
-/// A line that starts with `#`. It may appear between any two commands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Annotation<'a> {
-    /// `#TS:` gives the Unix time in seconds at which the following commands were written.
-    Timestamp(i64),
-    /// `#LOG:` gives the replication ID and offset of the following commands.
-    LogPosition(&'a [u8], u64),
-    /// `#TIME:` gives the Unix time in milliseconds that a replica has used for commands that its
-    /// primary sent without one.
-    ReplayTime(u64),
-    /// `#TSUBAME:` gives the number of following bytes that Tsubame has written. Another server may
-    /// have appended the rest of the file.
-    OwnBytes(u64),
-}
-
-/// Encodes an [`Annotation::OwnBytes`].
-pub fn own_bytes_header(len: u64) -> String {
-    format!("#TSUBAME:{len}\r\n")
-}
 
 /// A contiguous range of complete commands from the file.
 #[derive(Debug, Default)]
@@ -74,20 +55,10 @@ impl Block {
         self.offset + self.bytes().len() as u64
     }
 
-    /// Returns `None` if `record` is a command, or an unknown or invalid annotation.
+    /// Returns `None` if `record` is a command, or an annotation that can be skipped.
     pub fn annotation(&self, record: Record) -> Option<Annotation<'_>> {
         let line = self.bytes()[record.bytes()].strip_prefix(b"#")?;
-        let mut parts = line.splitn(2, |byte| *byte == b':').map(<[u8]>::trim_ascii);
-        match (parts.next()?, parts.next().unwrap_or_default()) {
-            (b"TS", value) => parse_i64(value).map(Annotation::Timestamp),
-            (b"LOG", value) => {
-                let (id, offset) = value.split_at_checked(40)?;
-                Some(Annotation::LogPosition(id, parse_u64(offset.trim_ascii())?))
-            }
-            (b"TIME", value) => parse_u64(value).map(Annotation::ReplayTime),
-            (b"TSUBAME", value) => parse_u64(value).map(Annotation::OwnBytes),
-            _ => None,
-        }
+        Annotation::parse(line).ok()?
     }
 
     /// Counts the lines before `record`, or in the whole block for `None`.
@@ -107,6 +78,9 @@ pub enum ReadError {
     Truncated { at: u64 },
     #[error("{reason}")]
     Malformed { at: u64, reason: String },
+    /// The file is not damaged, and must not be truncated.
+    #[error("{error}, at offset {at}")]
+    Extension { at: u64, error: UnknownExtension },
 }
 
 /// Reads an AOF as a sequence of [`Block`]s.
@@ -180,8 +154,10 @@ impl<R: Read> CommandReader<R> {
                 Ok(None) => return true,
                 Err(error) => {
                     let at = self.offset + self.decoder.decoded_len() as u64;
-                    self.pending_error =
-                        Some(ReadError::Malformed { at, reason: error.to_string() });
+                    self.pending_error = Some(match error {
+                        DecodeError::Extension(error) => ReadError::Extension { at, error },
+                        error => ReadError::Malformed { at, reason: error.to_string() },
+                    });
                     return true;
                 }
             }
@@ -229,7 +205,7 @@ mod tests {
                 Err(ReadError::Malformed { at, .. }) => {
                     return (output, format!("malformed at {at}"));
                 }
-                Err(ReadError::Io(error)) => panic!("{error}"),
+                Err(error) => panic!("{error}"),
             };
             for item in &block.records {
                 let args = block.args(*item);

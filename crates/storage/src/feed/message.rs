@@ -1,8 +1,7 @@
-//! The messages that change an outbox. The log has each as the argument of a `PING`, which Redis and
-//! Valkey ignore.
+//! The messages that change an outbox. The log and snapshots carry them as format extensions.
 //!
 //! ```text
-//! message = "tsubame-feed:" database (2 bytes) stream (string) action (1 byte) argument
+//! message = database (2 bytes) stream (string) action (1 byte) argument
 //! ```
 
 use std::fmt;
@@ -10,8 +9,6 @@ use std::sync::Arc;
 
 use super::position::Position;
 use super::record::{Record, put_string, take_string};
-
-pub(crate) const MESSAGE_PREFIX: &[u8] = b"tsubame-feed:";
 
 const ADD: u8 = b'A';
 const REMOVE: u8 = b'R';
@@ -61,7 +58,7 @@ impl fmt::Display for StreamName {
 impl<'a> Message<'a> {
     /// Returns `None` if the bytes are not a message.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let (db, mut rest) = bytes.strip_prefix(MESSAGE_PREFIX)?.split_first_chunk()?;
+        let (db, mut rest) = bytes.split_first_chunk()?;
         let stream = take_string(&mut rest)?;
         let action = match rest.split_first()? {
             (&ADD, record) => Action::Add(Record::parse(record)?),
@@ -96,7 +93,6 @@ impl<'a> Message<'a> {
 }
 
 fn write_head(out: &mut Vec<u8>, (db, stream): (u16, &[u8]), action: u8) {
-    out.extend_from_slice(MESSAGE_PREFIX);
     out.extend(db.to_le_bytes());
     put_string(out, &[stream]);
     out.push(action);

@@ -9,7 +9,6 @@ mod outbox;
 mod position;
 mod record;
 
-pub(crate) use message::MESSAGE_PREFIX;
 pub use message::{Action, Message, StreamName};
 pub use outbox::{BATCH_BYTES, Batch, FeedStats, Measurement, Outbox, Outboxes, SavedRecords};
 pub use position::Position;

@@ -12,16 +12,9 @@ use tsubame_base::protocol::{
 };
 use tsubame_base::shard::SLOTS;
 
-use crate::feed::MESSAGE_PREFIX;
-
-/// The prefix of the `PING` message that precedes the deletions of a lost slot in the log. The slot
-/// number follows.
-///
-/// The keys are propagated one by one, and a replica may receive them before it learns that the
-/// slot has moved. A Tsubame replica drops the whole slot at this message, so that its readers
-/// never see a part of it. Loading an AOF does the same, because the remaining deletions are never
-/// logged if that replica is promoted. Redis and Valkey ignore the message.
-pub(crate) const DROP_SLOT_MESSAGE: &str = "tsubame-drop-slot:";
+use super::Annotation;
+use crate::extension::{LogExtension, UnknownExtension, split_tag};
+use crate::feed::Message;
 
 /// The protocol limits for clients do not apply to a log.
 const LIMITS: RequestLimits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
@@ -43,17 +36,18 @@ pub enum LogFormat {
 /// The meaning of a [`Record`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordKind {
-    /// A command to look up and run.
+    /// A command to look up and run. For a [`LogExtension::Command`], the arguments are those of
+    /// the wrapped command, and the bytes include the wrapper.
     Command,
     /// `SELECT`. The number is -1 if the argument is invalid. The database may not exist.
     Select(i32),
     Multi,
     Exec,
-    /// `PING` or an empty command.
+    /// `PING`, an empty command, or an unknown optional extension.
     Keepalive,
-    /// `PING` with the number of a slot that the primary no longer owns.
+    /// See [`LogExtension::DropSlot`].
     DropSlot(u16),
-    /// `PING` with a [message](crate::feed::Message) for the outbox of a change feed.
+    /// Argument 1 is a valid [`Message`] for the outbox of a change feed.
     Feed,
     /// `REPLCONF`. `wants_ack` is set for `GETACK`.
     ReplConf {
@@ -108,6 +102,11 @@ pub enum DecodeError {
     TooLong,
     #[error(transparent)]
     Protocol(ProtocolError),
+    #[error("Invalid payload of the format extension '{0}'")]
+    Payload(&'static str),
+    /// Unlike the other errors, this does not mean that the log is corrupt.
+    #[error(transparent)]
+    Extension(#[from] UnknownExtension),
 }
 
 /// An incremental decoder. It takes linear time however the input is divided.
@@ -217,7 +216,10 @@ impl LogDecoder {
         let (kind, len) = match (rest.first(), self.format) {
             (None, _) => return Ok(None),
             (Some(b'#'), LogFormat::File) => match memchr::memchr(b'\n', rest) {
-                Some(at) => (RecordKind::Annotation, at + 1),
+                Some(at) => {
+                    Annotation::parse(&rest[1..at])?;
+                    (RecordKind::Annotation, at + 1)
+                }
                 None => return Ok(None),
             },
             (Some(b'*'), _) | (_, LogFormat::Migration) => {
@@ -228,7 +230,12 @@ impl LogDecoder {
                     Err(ProtocolError::InvalidLineEnd) => return Err(DecodeError::LineEnd),
                     Err(error) => return Err(DecodeError::Protocol(error)),
                 }
-                (classify(&Args::new(rest, &self.spans[first..]), self.format)?, len)
+                match classify(&Args::new(rest, &self.spans[first..]), self.format)? {
+                    RecordKind::Keepalive if self.spans.len() > first + 1 => {
+                        (parse_extension(rest, &mut self.spans, first)?, len)
+                    }
+                    kind => (kind, len),
+                }
             }
             (Some(other), _) => return Err(DecodeError::Prefix(*other)),
         };
@@ -265,12 +272,7 @@ fn classify(args: &Args<'_>, format: LogFormat) -> Result<RecordKind, DecodeErro
             let number = args.get(1).filter(|_| args.len() == 2).and_then(parse_i64);
             RecordKind::Select(number.and_then(|it| it.try_into().ok()).unwrap_or(-1))
         }
-        () if is("ping") && args.get(1).is_some_and(|it| it.starts_with(MESSAGE_PREFIX)) => {
-            RecordKind::Feed
-        }
-        () if is("ping") => {
-            args.get(1).and_then(dropped_slot).map_or(RecordKind::Keepalive, RecordKind::DropSlot)
-        }
+        () if is("ping") => RecordKind::Keepalive,
         () if is("replconf") => RecordKind::ReplConf { wants_ack: args.is(1, "getack") },
         () if is_migration && is("cluster") && args.len() > 2 && args.is(1, "syncslots") => {
             RecordKind::SyncSlots
@@ -279,8 +281,37 @@ fn classify(args: &Args<'_>, format: LogFormat) -> Result<RecordKind, DecodeErro
     })
 }
 
-fn dropped_slot(message: &[u8]) -> Option<u16> {
-    let slot = parse_i64(message.strip_prefix(DROP_SLOT_MESSAGE.as_bytes())?)?;
+/// Decodes a `PING` with an argument, whose spans start at index `first`. Changes them to the
+/// arguments that [`RecordKind`] describes.
+fn parse_extension(
+    bytes: &mut [u8],
+    spans: &mut Vec<Span>,
+    first: usize,
+) -> Result<RecordKind, DecodeError> {
+    let (start, end) = (spans[first + 1].start as usize, spans[first + 1].end as usize);
+    let (tag, payload) = split_tag(&bytes[start..end]);
+    let Some(extension) = LogExtension::find(tag)? else { return Ok(RecordKind::Keepalive) };
+    let mut at = end - payload.len();
+    let kind = match extension {
+        LogExtension::DropSlot => parse_slot(payload).map(RecordKind::DropSlot),
+        LogExtension::Feed => {
+            spans[first + 1] = Span::new(at, end);
+            Message::parse(payload).map(|_| RecordKind::Feed)
+        }
+        LogExtension::Command if !payload.starts_with(b"*") => None,
+        LogExtension::Command => {
+            spans.truncate(first);
+            let status = parse_request(&mut bytes[..end], &mut at, spans, LIMITS, &mut None);
+            let is_whole = matches!(status, Ok(ParseStatus::Request)) && at == end;
+            let kind = || classify(&Args::new(bytes, &spans[first..]), LogFormat::Migration);
+            (is_whole && kind() == Ok(RecordKind::Command)).then_some(RecordKind::Command)
+        }
+    };
+    kind.ok_or(DecodeError::Payload(extension.tag()))
+}
+
+fn parse_slot(text: &[u8]) -> Option<u16> {
+    let slot = parse_i64(text)?;
     u16::try_from(slot).ok().filter(|slot| usize::from(*slot) < SLOTS)
 }
 
@@ -301,8 +332,9 @@ mod tests {
         ("MULTI", Multi),
         ("Exec", Exec),
         ("PING", Keepalive),
-        ("PING tsubame-drop-slot:16383", DropSlot(16383)),
-        ("PING tsubame-drop-slot:16384", Keepalive),
+        ("PING tsubame-drop-slot.1!:16383", DropSlot(16383)),
+        ("PING tsubame-drop-slot.2?:1", Keepalive),
+        ("PING other!", Keepalive),
         ("REPLCONF GETACK *", ReplConf { wants_ack: true }),
         ("REPLCONF", ReplConf { wants_ack: false }),
         ("CLUSTER SYNCSLOTS FINISH", Command),
@@ -360,6 +392,45 @@ mod tests {
                 decoder.decode().map(|record| record.expect("the record is complete").kind)
             });
             assert_eq!(found, expected, "{}", bytes.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn wrapped_command_has_its_own_arguments() {
+        let wrapped = encode("PING tsubame-command.1!:*2\r\n$3\r\nNEW\r\n$3\r\nk:!\r\n");
+        let mut decoder = LogDecoder::new(LogFormat::Stream);
+        for byte in [encode("MULTI"), wrapped.clone()].concat() {
+            decoder.input().push(byte);
+            decoder.decode().expect("a valid log");
+        }
+        decoder.take(1);
+        let record = decoder.records()[0];
+        assert_eq!((record.kind, &decoder.bytes()[record.bytes()]), (Command, &*wrapped));
+        assert!(decoder.args(record).iter().eq([b"NEW", b"k:!"]));
+    }
+
+    #[test]
+    fn unreadable_extension_is_a_permanent_error() {
+        let (unknown, invalid) = ("requires a newer version", "Invalid payload");
+        for (bytes, expected) in [
+            (encode("PING tsubame-new.1!:?"), unknown),
+            (encode("PING tsubame-drop-slot.2!:1"), unknown),
+            (encode("PING tsubame-new"), unknown),
+            (b"#tsubame-log.2!:1\r\n".to_vec(), unknown),
+            (b"#tsubame-log.1!:1\r\n".to_vec(), invalid),
+            (encode("PING tsubame-drop-slot.1!:16384"), invalid),
+            (encode("PING tsubame-feed.1!:\0\0\x01fZ"), invalid),
+            (encode("PING tsubame-command.1!:A\r\n"), invalid),
+            (encode("PING tsubame-command.1!:*0\r\n"), invalid),
+            (encode("PING tsubame-command.1!:*2\r\n$1\r\nA\r\n"), invalid),
+            (encode("PING tsubame-command.1!:*1\r\n$1\r\nA\r\nB"), invalid),
+            (encode("PING tsubame-command.1!:*1\r\n$4\r\nEXEC\r\n"), invalid),
+        ] {
+            let mut decoder = LogDecoder::new(LogFormat::File);
+            decoder.input().extend_from_slice(&bytes);
+            let error = decoder.decode().expect_err("an unreadable record");
+            assert!(error.to_string().contains(expected), "{}: {error}", bytes.escape_ascii());
+            assert_eq!(decoder.decode(), Err(error));
         }
     }
 

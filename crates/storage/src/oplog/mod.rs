@@ -13,6 +13,7 @@
 //! a slow reader still needs can be moved to disk ([`spill`]). This module does not know about
 //! replication links or commands.
 
+mod annotation;
 mod decoder;
 mod durable;
 mod feed_messages;
@@ -27,10 +28,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 
-pub(crate) use decoder::DROP_SLOT_MESSAGE;
+pub use annotation::Annotation;
 pub use decoder::{DecodeError, LogDecoder, LogFormat, Record, RecordBatch, RecordKind};
 pub use durable::DurableOffset;
 pub use feed_messages::FeedMessages;
+pub(crate) use pending::bless_command;
 pub use pending::{ChangeScope, CommandBuilder, PendingWrites, Savepoint, write_command};
 pub use reader::Reader;
 

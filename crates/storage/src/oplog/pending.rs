@@ -4,6 +4,7 @@ use tsubame_base::protocol::Args;
 use tsubame_base::sys::CapacityCheck;
 
 use super::{FeedMessages, Oplog};
+use crate::extension::LogExtension;
 use crate::feed::Message;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
@@ -202,6 +203,20 @@ impl PendingWrites {
         self.bytes.splice(start + 1..start + 2, digits);
     }
 
+    /// Buffers a record that only Tsubame applies.
+    pub(crate) fn push_extension(&mut self, db: u16, extension: LogExtension, payload: &[u8]) {
+        self.start_command(db);
+        extension.write(&mut self.bytes, payload);
+    }
+
+    /// Buffers `BLESS SET` or `BLESS CLEAR` instead of the running command, if the log is enabled.
+    pub(crate) fn rewrite_as_bless(&mut self, db: u16, key: &[u8], is_blessed: bool) {
+        if self.is_enabled {
+            self.mark_rewritten();
+            self.push_extension(db, LogExtension::Command, &bless_command(key, is_blessed));
+        }
+    }
+
     /// Buffers a message for an outbox, as a part of the current transaction.
     pub fn push_feed_message(&mut self, message: Message<'_>) {
         let mut encoded = self.feed.take_buffer();
@@ -213,7 +228,7 @@ impl PendingWrites {
         if self.is_enabled {
             // A record and its change must not be applied independently.
             self.skip_multi = false;
-            self.push(db, [&b"PING"[..], &message].into_iter());
+            self.push_extension(db, LogExtension::Feed, &message);
         }
         self.feed.push(message);
     }
@@ -357,6 +372,13 @@ impl CommandBuilder<'_> {
     pub fn args<'a>(self, args: impl IntoIterator<Item = &'a [u8]>) -> Self {
         args.into_iter().fold(self, Self::arg)
     }
+}
+
+/// Returns the payload of a [`LogExtension::Command`] that sets or clears the flag of `BLESS`.
+pub(crate) fn bless_command(key: &[u8], is_blessed: bool) -> Vec<u8> {
+    let (mut out, action) = (Vec::new(), if is_blessed { "SET" } else { "CLEAR" });
+    write_command(&mut out, [b"BLESS", action.as_bytes(), key, b"NO-EVICT"].into_iter());
+    out
 }
 
 fn write_select(out: &mut Vec<u8>, db: u16) {

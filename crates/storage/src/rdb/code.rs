@@ -100,12 +100,6 @@ impl Dialect {
     }
 }
 
-/// The aux field that stands for [`op::SLOT_IMPORT`] in a file of Redis. Its value is the operands.
-pub(super) const SLOT_IMPORT_AUX_FIELD: &[u8] = b"tsubame-slot-import";
-
-/// An auxiliary field that gives the next key the flag `NO-EVICT`. Other servers ignore it.
-pub(super) const BLESSED_AUX_FIELD: &[u8] = b"tsubame-no-evict";
-
 /// Opcodes, which can appear in place of a value type.
 pub(super) mod op {
     /// The access time of a key in Redis Enterprise with flash storage.

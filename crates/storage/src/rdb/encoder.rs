@@ -7,10 +7,9 @@ use tsubame_types::lzf;
 use tsubame_types::set::Set;
 use tsubame_types::zset::Zset;
 
-use super::code::{
-    BLESSED_AUX_FIELD, Format, NODE_PACKED, NODE_PLAIN, RdbType, SLOT_IMPORT_AUX_FIELD, op,
-};
+use super::code::{Format, NODE_PACKED, NODE_PLAIN, RdbType, op};
 use super::module::extension_type;
+use crate::extension::{NO_EVICT_TAG, SLOT_IMPORT_TAG};
 use crate::object::{Entry, Obj, Usage, ValueRef};
 
 /// Shorter strings are not worth compressing.
@@ -79,9 +78,7 @@ impl Encoder {
             out.push(op::SLOT_IMPORT);
             out.append(&mut operands);
         } else {
-            out.push(op::AUX);
-            self.string(out, SLOT_IMPORT_AUX_FIELD);
-            self.string(out, &operands);
+            self.aux(out, SLOT_IMPORT_TAG, operands);
         }
     }
 
@@ -108,9 +105,7 @@ impl Encoder {
     /// Writes the opcodes that precede a key's type: its expiry time and LRU or LFU data.
     pub(super) fn key_metadata(&self, out: &mut Vec<u8>, entry: &Entry, usage: Option<Usage>) {
         if usage == Some(Usage::Blessed) {
-            out.push(op::AUX);
-            self.string(out, BLESSED_AUX_FIELD);
-            self.string(out, b"");
+            self.aux(out, NO_EVICT_TAG, "");
         }
         if let Some(at) = entry.expires_at_ms() {
             out.push(op::EXPIRETIME_MS);

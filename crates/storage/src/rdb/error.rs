@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::extension::UnknownExtension;
 use crate::object::value::{extension_types, module_name, module_version};
 
 /// The input is not valid RDB, or contains data that cannot be loaded.
@@ -27,6 +28,8 @@ pub enum RdbError {
     Module(String),
     #[error("encoding version {version} of module type '{module}' is newer than this server knows")]
     ModuleVersion { module: String, version: u16 },
+    #[error(transparent)]
+    Extension(#[from] UnknownExtension),
     #[error(transparent)]
     Io(#[from] io::Error),
 }

@@ -61,13 +61,3 @@ pub use payload::{
 pub use payload_writer::PayloadWriter;
 pub use pieces::{OnNode, PIECES_MARKER, restore_pieces};
 pub(crate) use split::{Fragment, SplitValue};
-
-/// The name of the aux fields that define search indexes. Each value is one command in RESP.
-pub const SEARCH_AUX_FIELD: &str = "tsubame-search";
-
-/// The name of the aux fields with the undelivered records of change feeds. Each value is one
-/// [message](crate::feed::Message).
-pub const FEED_AUX_FIELD: &str = "tsubame-feed";
-
-/// The aux field with a piece of the graph of a vector field. It follows the definitions.
-pub const SEARCH_GRAPH_AUX_FIELD: &str = "tsubame-search-graph";

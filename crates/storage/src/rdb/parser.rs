@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::{Buf, Bytes, BytesMut};
 use tsubame_types::Limits;
 
-use super::code::{BLESSED_AUX_FIELD, Dialect, RdbType, SLOT_IMPORT_AUX_FIELD, op};
+use super::code::{Dialect, RdbType, op};
 use super::compressed::{self, Source};
 use super::decode::{self, Decoded};
 use super::error::RdbError;
@@ -20,6 +20,7 @@ use super::layout::{ElementLayout, Part, Scanner, are_items_empty, opcode_layout
 use super::reader::{ReadError, Reader};
 use super::template::Templates;
 use crate::checksum::Checksum;
+use crate::extension::{NO_EVICT_TAG, RdbExtension, SLOT_IMPORT_TAG, is_tag};
 use crate::object::Usage;
 use crate::object::value::{find_module_type, module_name};
 
@@ -40,11 +41,13 @@ const CHUNK_BYTES_MIN: usize = 256 * 1024;
 /// An element of an RDB file.
 #[derive(Debug)]
 pub enum Item {
-    /// An aux field. Unknown fields should be ignored.
+    /// An aux field of Redis or Valkey. Unknown fields should be ignored.
     Aux {
         name: Vec<u8>,
         value: Vec<u8>,
     },
+    /// An aux field of Tsubame, with its value.
+    Extension(RdbExtension, Vec<u8>),
     /// Selects the database for the following keys.
     SelectDb(u64),
     /// The number of keys in this database, and the number that have an expiry time.
@@ -351,7 +354,15 @@ impl<R: Read> Parser<R> {
             let item = parse_item(bytes, header, &mut self.templates, self.checksum.as_ref());
             match item.inspect_err(|_| self.position = position)? {
                 Some(Item::End) => return self.source.finish().map(|()| Item::End),
-                Some(Item::Aux { name, .. }) if name == BLESSED_AUX_FIELD => is_blessed = true,
+                Some(Item::Aux { name, .. }) if name == NO_EVICT_TAG.as_bytes() => {
+                    is_blessed = true
+                }
+                Some(Item::Aux { name, value }) if is_tag(&name) => {
+                    let found = RdbExtension::find(&name).inspect_err(|_| self.position = position);
+                    if let Some(extension) = found? {
+                        return Ok(Item::Extension(extension, value));
+                    }
+                }
                 Some(Item::Key(record)) if is_blessed => {
                     return Ok(Item::Key(Record { usage: Some(Usage::Blessed), ..record }));
                 }
@@ -594,7 +605,7 @@ fn parse_opcode(
         op::AUX => {
             let name = reader.string()?.into_owned();
             let value = reader.string()?.into_owned();
-            if name == SLOT_IMPORT_AUX_FIELD {
+            if name == SLOT_IMPORT_TAG.as_bytes() {
                 return parse_opcode(op::SLOT_IMPORT, &mut Reader::new(&value), None);
             }
             Item::Aux { name, value }

@@ -14,7 +14,7 @@ use tsubame_backup::format::{
     segment_name, shard_name, snapshot_name,
 };
 use tsubame_backup::{Store, StoreError};
-use tsubame_storage::aof::reader::own_bytes_header;
+use tsubame_storage::extension::AofExtension;
 
 use super::{file_error, replay};
 use crate::common::{Error, Report, Result};
@@ -181,8 +181,8 @@ async fn download_log(
     let mut log = LogReader::new(store, source.timeline);
     let mut file = File::create(path).map_err(file_error(path))?;
     // No other server appends to this file, so the header can cover any length.
-    let own_header = own_bytes_header(i64::MAX as u64);
-    file.write_all(own_header.as_bytes()).map_err(file_error(path))?;
+    let own_header = AofExtension::OwnBytes.line(i64::MAX);
+    file.write_all(&own_header).map_err(file_error(path))?;
     let (mut written_offset, mut cut_offset) = (snapshot.offset, snapshot.offset);
     let mut segments = pin!(segments(store, source.timeline, snapshot.first_segment));
     while let Some((number, object)) = segments.next().await {

@@ -16,6 +16,7 @@ use tsubame_cluster::{SLOTS, SlotSet};
 use tsubame_scripting::functions::LibrarySource;
 use tsubame_search::Definition;
 use tsubame_storage::aof::commands::{RecordWriter, References};
+use tsubame_storage::extension::RdbExtension;
 use tsubame_storage::keyspace::{Obj, Typed};
 use tsubame_storage::rdb::{self, Decoded, Encoder, Format, Item, Parser, RdbError, Record};
 use tsubame_timeseries::Series;
@@ -220,7 +221,7 @@ impl<'a> Reader<'a> {
                     self.contents.libraries.retain(|other| *other != code);
                     self.contents.libraries.push(code);
                 }
-                Item::Aux { name, mut value } if name == rdb::SEARCH_AUX_FIELD.as_bytes() => {
+                Item::Extension(RdbExtension::Search, mut value) => {
                     // The target executes this, so it must be nothing but a definition.
                     let names: [&[u8]; 5] =
                         [b"FT.CREATE", b"FT.ALTER", b"FT.ALIASADD", b"FT.SYNUPDATE", b"FT.DICTADD"];
@@ -253,7 +254,16 @@ impl<'a> Reader<'a> {
                     return Err("it continues after the snapshot, as an AOF does".into());
                 }
                 Item::End => return Ok(None),
-                Item::Aux { .. }
+                // A client cannot add records to the outbox of a change feed.
+                Item::Extension(RdbExtension::Feed, _) => {}
+                Item::Extension(
+                    RdbExtension::SearchGraph
+                    | RdbExtension::LostSlots
+                    | RdbExtension::CompressedMemory
+                    | RdbExtension::Stubs,
+                    _,
+                )
+                | Item::Aux { .. }
                 | Item::ResizeDb { .. }
                 | Item::SlotInfo { .. }
                 | Item::SlotImport { .. }

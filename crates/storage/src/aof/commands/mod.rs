@@ -25,10 +25,11 @@ use self::extension::ExtensionWriter;
 use self::placeholders::Placeholders;
 pub use self::placeholders::References;
 pub use self::record::RecordWriter;
+use crate::extension::{LogExtension, RdbExtension};
 use crate::object::{Entry, Obj, ValueRef};
+use crate::oplog::bless_command;
 use crate::rdb::{
-    Checksum, Decoded, FEED_AUX_FIELD, FOOTER_BYTES, Item, ModulePayload, PIECES_MARKER, Parser,
-    RdbError, Record, SEARCH_AUX_FIELD,
+    Checksum, Decoded, FOOTER_BYTES, Item, ModulePayload, PIECES_MARKER, Parser, RdbError, Record,
 };
 
 /// The maximum number of elements per command, as in Redis and Valkey.
@@ -80,10 +81,14 @@ pub fn rdb_to_commands(
                 );
             }
             Item::Function(code) => write_command(&mut out, &[b"FUNCTION", b"LOAD", &code]),
-            Item::Aux { name, value } if name == SEARCH_AUX_FIELD.as_bytes() => out.extend(value),
-            Item::Aux { name, value } if name == FEED_AUX_FIELD.as_bytes() => {
-                write_command(&mut out, &[b"PING", &value]);
-            }
+            Item::Extension(extension, value) => match extension {
+                RdbExtension::Search => out.extend(value),
+                RdbExtension::Feed => LogExtension::Feed.write(&mut out, &value),
+                RdbExtension::SearchGraph
+                | RdbExtension::LostSlots
+                | RdbExtension::CompressedMemory
+                | RdbExtension::Stubs => {}
+            },
             Item::SlotImport { job, ranges } => write_import(&mut out, &job, &ranges),
             Item::Key(record) if parser.is_split(&record) => {
                 output.write_all(&take(&mut out))?;
@@ -408,10 +413,9 @@ impl PartWriter {
     }
 }
 
-/// See [`Keyspace::propagate_blessed`](crate::keyspace::Keyspace::propagate_blessed).
 fn write_flag(out: &mut Vec<u8>, key: &[u8], is_blessed: bool) {
     if is_blessed {
-        write_command(out, &[b"RENAMENX", key, key]);
+        LogExtension::Command.write(out, &bless_command(key, true));
     }
 }
 

@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 use tsubame_base::shard::{SLOTS, ShardSet};
 use tsubame_types::table::Table;
 
+use crate::extension::LogExtension;
 use crate::key::{Key, key_slot};
 use crate::keyspace::changes::documents::{DatabaseReset, SEARCH_DB};
 use crate::keyspace::changes::watch::Presence;
@@ -14,7 +15,7 @@ use crate::keyspace::layout::db::Db;
 use crate::keyspace::layout::shard_data::ShardData;
 use crate::keyspace::layout::totals::DB_CLASSES;
 use crate::keyspace::view::{FlushedTables, Keyspace};
-use crate::oplog::{ChangeScope, DROP_SLOT_MESSAGE};
+use crate::oplog::ChangeScope;
 
 /// A slot with more keys than this is dropped incrementally, `DROP_STEP_BUCKETS` buckets at a time.
 const DROP_SLOT_KEYS_MAX: usize = 256;
@@ -147,8 +148,11 @@ impl Keyspace<'_> {
 
     fn propagate_slot_drop(&mut self, db: u16, slot: u16) {
         if self.is_logged() {
-            let message = format!("{DROP_SLOT_MESSAGE}{slot}");
-            self.effects.log.push_with(db, |command| command.arg("PING").arg(message.as_bytes()));
+            self.effects.log.push_extension(
+                db,
+                LogExtension::DropSlot,
+                slot.to_string().as_bytes(),
+            );
         }
     }
 

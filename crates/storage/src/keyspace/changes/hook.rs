@@ -163,12 +163,9 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Propagates the flag of `BLESS` as the renaming of a key to itself, which is never propagated
-    /// otherwise and has no effect on Redis or Valkey. They would discard a whole transaction with an
-    /// unknown command.
+    /// Propagates the flag of `BLESS`, in a form that Redis and Valkey ignore.
     pub fn propagate_blessed(&mut self, key: &[u8], is_blessed: bool) {
-        let name = if is_blessed { "RENAMENX" } else { "RENAME" };
-        self.propagate_as(|args| args.arg(name).arg(key).arg(key));
+        self.effects.log.rewrite_as_bless(self.db, key, is_blessed);
     }
 
     /// Propagates a deletion that the server made itself, such as an expiry or an eviction.
