@@ -15,9 +15,6 @@ const ROUND_EVICTIONS_MIN: u64 = 1024;
 /// The allowance rises by the slack of the limit, and by at least this much.
 const STEP_BYTES_MIN: u64 = 1 << 20;
 
-/// It pauses at this many steps of fragmentation. By default, defragmentation starts at about three.
-const FRAGMENTED_STEPS_MAX: u64 = 5;
-
 /// The totals of a server. A reset of the statistics can lower them.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CacheCounts {
@@ -58,19 +55,13 @@ impl WriteOnlyDetector {
 /// Returns the next [`Usage::write_only_allowance`](super::Usage::write_only_allowance) of a write-only cache, once per cron tick.
 ///
 /// Compressed values leave sparse slabs behind that uncompressed ones cannot use. The allowance
-/// therefore rises in steps, and only while defragmentation keeps up. `active` returns the bytes in
-/// the allocator's active pages.
-pub fn write_only_allowance(
-    limit: u64,
-    old: u64,
-    pending: u64,
-    active: impl FnOnce() -> u64,
-) -> u64 {
+/// therefore rises in steps, and only while defragmentation keeps up.
+pub fn write_only_allowance(limit: u64, old: u64, pending: u64, is_defragmented: bool) -> u64 {
     let step = slack(limit).max(STEP_BYTES_MIN);
     if limit <= RESERVE_DIVISOR * step {
         // So small a cache can replace all its keys within a tick.
         limit
-    } else if pending + step / 2 > old && active() <= limit + FRAGMENTED_STEPS_MAX * step {
+    } else if pending + step / 2 > old && is_defragmented {
         pending + step
     } else {
         old
@@ -95,11 +86,11 @@ mod tests {
 
     #[test]
     fn allowance_follows_the_pending_bytes_unless_the_heap_is_fragmented() {
-        let next = |old: u64, pending: u64, active: u64| {
-            write_only_allowance(640 << 20, old << 20, pending << 20, || active << 20) >> 20
+        let next = |old: u64, pending: u64, is_defragmented| {
+            write_only_allowance(640 << 20, old << 20, pending << 20, is_defragmented) >> 20
         };
-        assert_eq!([next(0, 80, 650), next(90, 90, 700), next(90, 90, 660)], [90, 90, 100]);
-        assert_eq!(write_only_allowance(640 << 20, 600 << 20, 0, || unreachable!()), 600 << 20);
+        assert_eq!([next(0, 80, true), next(90, 90, false), next(90, 90, true)], [90, 90, 100]);
+        assert_eq!(write_only_allowance(640 << 20, 600 << 20, 0, true), 600 << 20);
     }
 
     #[test]

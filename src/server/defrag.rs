@@ -16,10 +16,9 @@ use tsubame_storage::stats::OverLimitTimer;
 use super::Server;
 use crate::memory_policy::memory_budget;
 
-/// A pass is ineffective if it moves less than one in this many of the allocations it examines.
-const EFFECTIVE_DIVISOR: u64 = 100;
-/// Beyond the memory limit, a few large allocations among many small ones are worth a pass too.
-const URGENT_EFFECTIVE_DIVISOR: u64 = 1000;
+/// A pass is ineffective if it moves less than 1/N of the allocations that it examines, and removes less
+/// than twice that share of the fragmentation.
+const EFFECTIVE_DIVISOR: u64 = 32;
 /// After an ineffective pass, the next one waits for this multiple of its CPU time.
 const BACKOFF_FACTOR: u64 = 100;
 const BACKOFF_MS_MIN: u64 = 10_000;
@@ -55,6 +54,7 @@ pub struct WorkerPass {
 struct Controller {
     /// The parts of the current pass, by worker. Empty if no pass is running.
     pass: Vec<Arc<Mutex<WorkerPass>>>,
+    bytes_before_pass: u64,
     /// After an ineffective pass: no pass starts before this time, unless there are at least this
     /// many fragmented bytes.
     backoff: Option<(u64, u64)>,
@@ -177,7 +177,8 @@ impl Controller {
         let max = config.active_defrag_cycle_max.get();
         // A container that is sized for the limit has little room beyond it.
         let limit = server.engine.store.compaction.memory_limit();
-        let is_urgent = is_forced || limit > 0 && allocator::active_bytes() > limit;
+        let is_urgent = is_forced
+            || limit > 0 && allocator::arena_pages().map(|[active, _]| active).sum::<u64>() > limit;
         let effort = |it: Fragmentation| if is_urgent { max } else { it.cpu_percent(config) };
         // A part is locked while its worker runs a slice.
         let is_complete = |part: &Arc<Mutex<WorkerPass>>| {
@@ -189,7 +190,7 @@ impl Controller {
         }
         let was_running = !self.pass.is_empty();
         if was_running {
-            self.end_pass(if is_urgent { URGENT_EFFECTIVE_DIVISOR } else { EFFECTIVE_DIVISOR });
+            self.end_pass();
         }
         let fragmentation = Fragmentation::read();
         self.backoff.take_if(|(until_ms, bytes)| {
@@ -204,6 +205,7 @@ impl Controller {
         if !is_forced && (!is_needed || self.backoff.is_some()) {
             return 0;
         }
+        self.bytes_before_pass = fragmentation.bytes;
         self.start_pass(server);
         effort(fragmentation)
     }
@@ -286,7 +288,7 @@ impl Controller {
         self.pass = (0..workers).map(part).collect();
     }
 
-    fn end_pass(&mut self, effective_divisor: u64) {
+    fn end_pass(&mut self) {
         allocator::refresh();
         let (mut hits, mut misses, mut used_us) = (0, 0, 0);
         for part in std::mem::take(&mut self.pass) {
@@ -294,9 +296,11 @@ impl Controller {
             (hits, misses, used_us) =
                 (hits + part.hits, misses + part.misses, used_us + part.used_us);
         }
-        self.backoff = (hits * effective_divisor <= hits + misses).then(|| {
+        let bytes = Fragmentation::read().bytes;
+        let is_effective = hits * EFFECTIVE_DIVISOR > hits + misses
+            || self.bytes_before_pass.saturating_sub(bytes) * EFFECTIVE_DIVISOR > 2 * bytes;
+        self.backoff = (!is_effective).then(|| {
             let wait_ms = BACKOFF_MS_MIN.max(used_us * BACKOFF_FACTOR / 1000);
-            let bytes = Fragmentation::read().bytes;
             (monotonic_ms() + wait_ms, bytes + bytes / 4)
         });
     }

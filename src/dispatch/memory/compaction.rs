@@ -4,7 +4,6 @@
 
 use std::sync::atomic::Ordering;
 
-use tsubame_base::sys::allocator;
 use tsubame_base::sys::temporary::counted_balance;
 use tsubame_storage::keyspace::{
     Compressor, DbFilter, Depth, EvictionScope, Sweep, SweepPosition, SweepStep, Urgency,
@@ -233,13 +232,11 @@ impl Executor {
             && store.compaction.memory_limit() == max;
         let is_write_only =
             self.worker.cron.sweep.write_only.update(counts, is_cache.then(|| store.key_count()));
-        let active = || {
-            allocator::refresh();
-            allocator::active_bytes()
-        };
+        let is_defragmented =
+            server.config.activedefrag.get() && server.memory.defrag.cpu_percent() == 0;
         let (old, pending) = (state.write_only_allowance(), store.compaction.pending_bytes());
         state.set_write_only_allowance(match is_write_only {
-            true => write_only_allowance(max, old, pending, active),
+            true => write_only_allowance(max, old, pending, is_defragmented),
             false => 0,
         });
     }

@@ -76,6 +76,11 @@ fn reused_keys_survive_a_scan() {
 fn weight_follows_the_workload() {
     const BATCH: usize = 100;
     let mut cache = Cache::start("2", "allkeys-lfu");
+    call(&mut cache.client, "CONFIG SET lfu-log-factor 0");
+    while !cache.read([1; 3]).is_empty() {
+        cache.write([1]);
+    }
+    call(&mut cache.client, "CONFIG SET lfu-log-factor 10");
     let misses = Vec::from_iter((CAPACITY..6 * CAPACITY).step_by(BATCH).map(|first| {
         cache.write(first..first + BATCH);
         cache.read((first..first + BATCH).map(|key| key - CAPACITY / 4)).len()
@@ -83,6 +88,7 @@ fn weight_follows_the_workload() {
     let late_misses: usize = misses.iter().rev().take(CAPACITY / BATCH).sum();
     let low = cache.weight();
     assert!(late_misses < CAPACITY / 20 && low <= 3, "weight {low}: {misses:?}");
+    assert!(cache.read([1]).is_empty(), "a frequent key stays at any weight");
 
     // Half of these requests are for keys that are used only once.
     let (mut rng, mut unique) = (StdRng::seed_from_u64(1), 200_000..);

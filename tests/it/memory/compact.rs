@@ -302,6 +302,17 @@ fn overflowing_cache_compresses_new_strings_at_once_and_expands_hot_ones() {
     });
 }
 
+/// Above 8 MB, compression ends in steps, which must not wait for slabs that no pass can empty.
+#[test]
+#[ignore = "slow"]
+fn larger_cache_with_many_workers_stops_compressing_too() {
+    let server =
+        start(&["--threads", "16", "--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lfu"]);
+    let mut cache = Cache { client: server.client(), _server: server, written: 0 };
+    assert!((0..200).any(|_| cache.write(false) > 80));
+    assert!((0..1000).any(|_| cache.write(false) < 20));
+}
+
 /// Uncompressed values without a TTL would displace all others.
 #[test]
 #[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]

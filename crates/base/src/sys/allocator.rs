@@ -75,11 +75,6 @@ pub fn arena_pages() -> impl Iterator<Item = [u64; 2]> {
     })
 }
 
-/// Returns the bytes in the active pages of all arenas, as of the last refresh.
-pub fn active_bytes() -> u64 {
-    stats::active::read().unwrap_or(0) as u64
-}
-
 /// Converts a `mallctl` name, which must end with a NUL, to its faster numeric form.
 fn to_mib<const N: usize>(name: &str) -> Option<[usize; N]> {
     let mut mib = [0; N];

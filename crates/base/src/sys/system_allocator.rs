@@ -20,11 +20,6 @@ pub fn fragmentation() -> [u64; 2] {
     [0; 2]
 }
 
-/// Returns 0: the active pages are not available.
-pub fn active_bytes() -> u64 {
-    0
-}
-
 /// Runs `work`: there are no background threads.
 pub fn without_background_threads<T>(work: impl FnOnce() -> T) -> T {
     work()

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   LRU:  blessed:1 │ seconds:23
-//!   LFU:  blessed:1 │ reused:1 │ epoch:14 │ counter:8
+//!   LFU:  blessed:1 │ epoch:14 │ reused:1 │ counter:8
 //! ```
 //!
 //! The counter is logarithmic: an access increments it with a probability that falls as it grows. It
@@ -20,7 +20,9 @@ use crate::object::usage::Usage;
 
 const CLOCK_MASK: u32 = BLESSED - 1;
 /// The key has been used again after the burst of accesses that created it.
-pub(crate) const REUSED: u32 = EPOCHS << 8;
+pub(crate) const REUSED: u32 = 1 << 8;
+/// With the epoch on top, the bits are a usable clock after a switch to LRU.
+const EPOCH_SHIFT: u32 = 9;
 /// Initial LFU counter. It is above zero so that new keys are not evicted immediately.
 const LFU_INIT_VAL: u32 = 5;
 
@@ -163,7 +165,7 @@ impl<'a> AccessClock<'a> {
 
 impl Lfu<'_> {
     fn encode(self, counter: u32, is_reused: bool) -> u32 {
-        self.admission.epoch() << 8 | counter | if is_reused { REUSED } else { 0 }
+        self.admission.epoch() << EPOCH_SHIFT | counter | if is_reused { REUSED } else { 0 }
     }
 
     fn after_access(self, old: u32, is_read: bool) -> u32 {
@@ -186,7 +188,9 @@ impl Lfu<'_> {
     fn coldness(self, bits: u32) -> u64 {
         let counter = self.counter(bits);
         let weight = if bits & REUSED == 0 { 1.0 } else { self.admission.weight() };
-        let lifetime = weight * counter.saturating_sub(LFU_INIT_VAL).max(1) as f32;
+        let uses = counter.saturating_sub(LFU_INIT_VAL).max(1);
+        // At any weight, a counter of 8, 9 or 10 gives at least 4, 16 or 64.
+        let lifetime = (weight * uses as f32).max(4u32.pow(uses.clamp(2, 5) - 2) as f32);
         // Positive floats have the order of their bits.
         u64::from(((self.age(bits) + 1) as f32 / lifetime).to_bits()) << 8
             | u64::from(255 - counter)
@@ -195,12 +199,12 @@ impl Lfu<'_> {
     /// Returns the epochs since the last access.
     #[inline]
     fn age(self, bits: u32) -> u32 {
-        self.admission.epoch().wrapping_sub(bits >> 8) % EPOCHS
+        self.admission.epoch().wrapping_sub(bits >> EPOCH_SHIFT) % EPOCHS
     }
 
     #[inline]
     fn idle_minutes(self, bits: u32) -> u32 {
-        self.admission.minutes_since((bits >> 8) % EPOCHS)
+        self.admission.minutes_since((bits >> EPOCH_SHIFT) % EPOCHS)
     }
 
     /// Returns the counter after decay.
