@@ -108,6 +108,8 @@ fn start_server() -> TcpStream {
     let config = Config::default();
     config.port.store(i64::from(port));
     config.threads.store(1);
+    // Each cron tick allocates, and on a busy machine many ticks would fall within a measurement.
+    config.hz.store(1);
     std::thread::spawn(move || tsubame::app::run(Arc::new(config), &[]));
     let deadline = Instant::now() + support::TEST_TIMEOUT;
     loop {
