@@ -149,6 +149,8 @@ pub(super) fn check_full_cache(plan: &Plan, deployment: &mut Deployment<'_>, rng
     let (port, policy) =
         (router.owner(0), ["allkeys-lru", "allkeys-lfu"].choose(rng).expect("some"));
     expect_ok(port, "FLUSHALL SYNC");
+    // A database loses its protection only explicitly.
+    set_limits(port, "0 evict all");
     set_limits(port, "");
     expect_ok(port, &format!("CONFIG SET maxmemory-policy {policy} repl-backlog-size 16384"));
     let (evicted, limit) = (evicted_keys(port), settled_memory(port) + (2 << 20));
