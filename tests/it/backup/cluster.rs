@@ -160,6 +160,8 @@ fn cluster_commands_in_the_log_are_replayed() {
         assert_eq!(run(&mut client, line), "+OK");
     }
     assert_eq!(run(&mut client, "WAIT 1 0"), ":1");
+    // A timeline ends at its last mark, and the failover can be faster than the next one.
+    wait_for_upload(&[&nodes[0]]);
     let (before, list) = (data(&[&nodes[0]]), storage.succeed("list URL"));
     nodes[0].client().send(&["SHUTDOWN", "FAILOVER"]).expect("the request is sent");
     wait_until("the primary has exited", || nodes[0].has_exited());
