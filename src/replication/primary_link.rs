@@ -243,7 +243,13 @@ impl PrimaryLink {
         // With strong consistency, the shard may refuse writes until this replica is in sync again.
         let action = || match self.server.strong() {
             Some(_) => UnsupportedCommand::Resync,
-            None => config.replica_on_unsupported_command.get(),
+            None => match config.replica_on_unsupported_command.get() {
+                // The same record would end each new connection.
+                UnsupportedCommand::Skip if matches!(error, LinkError::Extension(_)) => {
+                    UnsupportedCommand::Stop
+                }
+                action => action,
+            },
         };
         while action() == UnsupportedCommand::Stop {
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -246,7 +246,10 @@ pub(crate) fn decode<T: DeserializeOwned>(response: &[u8]) -> Result<T, Consensu
 fn parse<T: DeserializeOwned>(message: &[u8]) -> serde_json::Result<T> {
     // The text of the error can quote the message, which may contain credentials.
     serde_json::from_slice(message).inspect_err(|error| {
-        let cause = format_args!("invalid consensus message at byte {}", error.column());
+        let cause = format_args!(
+            "a consensus message is invalid at byte {}, or requires a newer version of Tsubame",
+            error.column()
+        );
         log_protocol_error("a cluster node", cause);
     })
 }

@@ -299,7 +299,7 @@ fn damaged_file_is_rejected() {
     assert!(file::read::<Metadata>(path).is_err());
 }
 
-/// Fails if a message gains a field without a default, which would break a rolling upgrade.
+/// Fails if a recorded request gains a field without a default, which breaks a rolling upgrade.
 #[test]
 fn requests_of_recorded_versions_are_parsed() {
     let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/formats");

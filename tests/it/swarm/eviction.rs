@@ -160,7 +160,11 @@ pub(super) fn check_full_cache(plan: &Plan, deployment: &mut Deployment<'_>, rng
         eventually(|| {
             let replies = router.send_to(port, &commands).ok_or("no connection")?;
             match replies.iter().find(|it| matches!(it, Reply::Error(_))).map(Reply::to_string) {
-                Some(error) if error.starts_with("-OOM") => panic!("{error}"),
+                Some(error) if error.starts_with("-OOM") => panic!(
+                    "{error} after {} evictions: {:?}",
+                    evicted_keys(port),
+                    call_once(port, "INFO memory keyspace").map(|it| text(&it))
+                ),
                 Some(error) => Err(error),
                 None => Ok(replies),
             }
