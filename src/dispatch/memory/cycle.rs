@@ -94,7 +94,7 @@ impl Executor {
         // For each step, the tick of its first run and the number of runs.
         let mut runs = [(0, 0); Step::Refuse as usize + 1];
         while let Some(step) = policy::next_step(limit, &cycle.usage, &progress) {
-            let age_ms = if cycle.usage.is_overflowing {
+            let age_ms = if cycle.usage.is_overflowing && step != Step::Refuse {
                 OVERFLOW_CORRECTION_AGE_MS
             } else {
                 CORRECTION_AGE_MS

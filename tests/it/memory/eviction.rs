@@ -462,3 +462,18 @@ fn eviction_and_flushes_free_the_tables_of_empty_shards() {
         assert!(counted_memory(client) < max, "database {db} retains memory after a flush");
     }
 }
+
+/// Regression test: the spare capacity that a reader of the log had freed still counted for a while.
+#[test]
+#[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
+fn cache_keeps_its_size_while_another_thread_reads_the_log() {
+    let server = start("2", "allkeys-lru", &["--appendonly", "yes", "--appendfsync", "always"]);
+    let client = &mut server.client();
+    set_all(client, &key_names("first", 1000), 2000, &[]);
+    set_maxmemory(client, 0);
+    for keys in key_names("key", 10_000).chunks(100) {
+        set_all(client, keys, 2000, &[]);
+        let size = client.call(&["DBSIZE"]);
+        assert!(matches!(size, Reply::Int(700..)), "{size} keys");
+    }
+}

@@ -37,6 +37,9 @@ static EXCLUDED_BY_OTHER_THREADS: AtomicI64 = AtomicI64::new(0);
 /// freed buffer only at its next correction.
 static UNTRACKED_RELEASES: AtomicU64 = AtomicU64::new(0);
 
+/// The balance of all calls of [`free_and_report`].
+static REPORTED_BALANCE: AtomicI64 = AtomicI64::new(0);
+
 /// What temporary memory is used for. The types in [`kind`] implement this.
 pub trait Kind {
     #[doc(hidden)]
@@ -203,6 +206,22 @@ pub fn exclude(bytes: i64) {
         }
         EXCLUDED_BY_OTHER_THREADS.fetch_add(bytes, Ordering::SeqCst);
     }
+}
+
+/// Runs `work`, which frees memory that a worker has allocated. If this thread is untracked, the
+/// accounting sees that at once, instead of at its next correction.
+pub fn free_and_report(work: impl FnOnce()) {
+    let before = thread_balance();
+    work();
+    if role() == ThreadRole::Untracked {
+        REPORTED_BALANCE.fetch_add(thread_balance() - before, Ordering::Release);
+    }
+}
+
+/// Returns the sum of what [`free_and_report`] has reported, in bytes. It is usually negative.
+#[inline]
+pub fn reported_balance() -> i64 {
+    REPORTED_BALANCE.load(Ordering::Acquire)
 }
 
 /// Returns the balance of the calling thread without its temporary memory.

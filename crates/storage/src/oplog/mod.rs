@@ -40,6 +40,7 @@ use reader::ReaderState;
 use spill::Chunk;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::SpillWriter;
+use tsubame_base::sys::temporary;
 
 /// Maximum size of the open chunk. It matches a size class of the allocator.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -122,7 +123,8 @@ impl Tail {
     /// retained for a long time.
     fn add_chunk(&mut self, mut buffer: Vec<u8>, start: usize) {
         debug_assert!(self.open_chunk.is_empty());
-        buffer.shrink_to_fit();
+        // A reader on a service thread closes chunks too.
+        temporary::free_and_report(|| buffer.shrink_to_fit());
         let buffer = SharedBytes::from(buffer);
         let bytes = buffer.slice(start..buffer.len());
         self.closed_end += bytes.len() as u64;

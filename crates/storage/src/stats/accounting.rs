@@ -181,7 +181,7 @@ impl MemoryAccounting {
         let threads = self.scratch.lock();
         let scratch: i64 = threads.running.iter().map(|thread| thread.balance()).sum();
         let shares: i64 = self.shares.iter().map(|share| share.used.load(Ordering::Relaxed)).sum();
-        (shares + scratch + threads.finished + self.untracked.load(Ordering::Relaxed)).max(0) as u64
+        (shares + scratch + threads.finished + self.untracked_bytes()).max(0) as u64
     }
 
     /// Returns the bytes that the running jobs of scratch threads have allocated.
@@ -194,9 +194,13 @@ impl MemoryAccounting {
     #[inline]
     pub fn counted(&self) -> u64 {
         let shares: i64 = self.shares.iter().map(|it| it.counted.load(Ordering::Acquire)).sum();
-        let others =
-            self.untracked.load(Ordering::Relaxed) - temporary::excluded_by_other_threads();
+        let others = self.untracked_bytes() - temporary::excluded_by_other_threads();
         (shares + others).max(0) as u64
+    }
+
+    #[inline]
+    fn untracked_bytes(&self) -> i64 {
+        self.untracked.load(Ordering::Acquire) + temporary::reported_balance()
     }
 
     /// Turns the calling thread, which must be untracked, into a scratch thread. Memory that it
@@ -274,7 +278,7 @@ impl MemoryAccounting {
     fn correct_with(&self, excess_max: i64, read: impl FnOnce() -> (u64, u64)) {
         let threads = self.scratch.lock();
         let releases = temporary::untracked_releases();
-        let untracked_before = self.untracked.load(Ordering::Acquire);
+        let untracked_before = self.untracked_bytes();
         let tracked = || {
             let shares = self.shares.iter().filter_map(|share| share.counters.get());
             let shares = shares.map(|counters| (counters, 0));
@@ -290,7 +294,7 @@ impl MemoryAccounting {
         let after = tracked();
         // The threads keep running, so only a lower and an upper bound are known for their balance
         // at the time of the reading. It may also include what `account_free` has subtracted since.
-        let untracked = self.untracked.load(Ordering::Acquire);
+        let untracked = self.untracked_bytes();
         let unseen = in_progress as i64 + (untracked_before - untracked).max(0);
         let rest = allocated as i64 - threads.finished - untracked;
         let (min, max) = (before.0 - after.1, after.0 - before.1 + unseen);
