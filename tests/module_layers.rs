@@ -1,5 +1,5 @@
-//! Checks that the modules of the server and of the storage crate form layers without import cycles.
-//! The compiler enforces the same between crates.
+//! Checks that the modules of the server and of the storage crate form layers without import
+//! cycles. The compiler enforces the same between crates.
 
 use std::fs;
 use std::path::{Path, PathBuf};

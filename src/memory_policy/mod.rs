@@ -68,7 +68,8 @@ pub struct Usage {
     pub needs_dictionary: bool,
     /// A key has been evicted within [`OVERFLOW_MS`].
     pub is_overflowing: bool,
-    /// The bytes that may stay pending because they will be evicted unread. See [`write_only_allowance`].
+    /// The bytes that may stay pending because they will be evicted unread. See
+    /// [`write_only_allowance`].
     pub write_only_allowance: u64,
     /// The last search for expired keys and acknowledged feed entries is not recent.
     pub may_have_garbage: bool,

@@ -52,7 +52,8 @@ impl WriteOnlyDetector {
     }
 }
 
-/// Returns the next [`Usage::write_only_allowance`](super::Usage::write_only_allowance) of a write-only cache, once per cron tick.
+/// Returns the next [`Usage::write_only_allowance`](super::Usage::write_only_allowance) of a
+/// write-only cache, once per cron tick.
 ///
 /// Compressed values leave sparse slabs behind that uncompressed ones cannot use. The allowance
 /// therefore rises in steps, and only while defragmentation keeps up.

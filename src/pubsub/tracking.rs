@@ -1,9 +1,9 @@
 //! Client-side caching: the clients that have tracking enabled, and the invalidation messages for
 //! them.
 //!
-//! The keys that each client has read are recorded in the shards (`keyspace/changes/tracking.rs`). As with
-//! channels, messages are posted while the registry is locked. Once a client is removed, all its
-//! remaining messages are in its worker's mailbox.
+//! The keys that each client has read are recorded in the shards (`keyspace/changes/tracking.rs`).
+//! As with channels, messages are posted while the registry is locked. Once a client is removed,
+//! all its remaining messages are in its worker's mailbox.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

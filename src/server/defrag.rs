@@ -16,8 +16,8 @@ use tsubame_storage::stats::OverLimitTimer;
 use super::Server;
 use crate::memory_policy::memory_budget;
 
-/// A pass is ineffective if it moves less than 1/N of the allocations that it examines, and removes less
-/// than twice that share of the fragmentation.
+/// A pass is ineffective if it moves less than 1/N of the allocations that it examines, and removes
+/// less than twice that share of the fragmentation.
 const EFFECTIVE_DIVISOR: u64 = 32;
 /// After an ineffective pass, the next one waits for this multiple of its CPU time.
 const BACKOFF_FACTOR: u64 = 100;

@@ -20,7 +20,8 @@ pub const CHECKED_VALUE_BYTES_MIN: usize = 64 << 10;
 pub struct LimitState {
     /// The Unix time of the last eviction, within a second.
     evicted_at_ms: AtomicU64,
-    /// See [`Usage::write_only_allowance`](crate::memory_policy::Usage::write_only_allowance). Only worker 0 writes it.
+    /// See [`Usage::write_only_allowance`](crate::memory_policy::Usage::write_only_allowance). Only
+    /// worker 0 writes it.
     write_only_allowance: AtomicU64,
     /// The limit for which there is a backlog, or 0, and the lowest value of that backlog.
     backlog_limit: AtomicU64,

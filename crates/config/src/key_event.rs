@@ -1,5 +1,5 @@
-//! Everything that can happen to a key, and who learns of it. The write hook of the keyspace executes
-//! this table. `notify-keyspace-events` selects its classes, and `change-feed` its names.
+//! Everything that can happen to a key, and who learns of it. The write hook of the keyspace
+//! executes this table. `notify-keyspace-events` selects its classes, and `change-feed` its names.
 
 const NOTHING: u8 = 0;
 const CAPTURES: u8 = 1;

@@ -319,7 +319,8 @@ impl Executor {
         Ok(())
     }
 
-    /// Samples `count` keys and offers them to the eviction pool. Keeps their latches unless it fails.
+    /// Samples `count` keys and offers them to the eviction pool. Keeps their latches unless it
+    /// fails.
     fn sample_keys(&mut self, sampler: &mut Sampler, mut count: usize) -> Relief {
         let (scope, per_shard) = (sampler.scope, sampler.run_len());
         let mut shards = SmallVec::<[(usize, usize); BATCH_SHARDS]>::new();

@@ -113,7 +113,8 @@ fn frequent_keys_keep_their_counter_and_their_place_after_a_reload() {
     assert_eq!(call(&mut cache.client, "OBJECT FREQ 1"), ":56");
 }
 
-/// Regression test: the first eviction allocated a ghost for each key, including those that must stay.
+/// Regression test: the first eviction allocated a ghost for each key, including those that must
+/// stay.
 #[test]
 #[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
 fn small_cache_beside_many_persistent_keys_keeps_its_size() {

@@ -463,7 +463,8 @@ fn eviction_and_flushes_free_the_tables_of_empty_shards() {
     }
 }
 
-/// Regression test: the spare capacity that a reader of the log had freed still counted for a while.
+/// Regression test: the spare capacity that a reader of the log had freed still counted for a
+/// while.
 #[test]
 #[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
 fn cache_keeps_its_size_while_another_thread_reads_the_log() {

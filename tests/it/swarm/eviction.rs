@@ -131,8 +131,9 @@ pub(super) fn check_compression(plan: &Plan, deployment: &Deployment<'_>, rng: &
     expect_ok(port, "CONFIG SET maxmemory 0");
 }
 
-/// Turns a node into a cache that overflows: first without lookups, so that it stops compressing, and
-/// then with them. Meanwhile it saves and a new replica synchronizes. This deletes the keys of the workload.
+/// Turns a node into a cache that overflows: first without lookups, so that it stops compressing,
+/// and then with them. Meanwhile it saves and a new replica synchronizes. This deletes the keys of
+/// the workload.
 pub(super) fn check_full_cache(plan: &Plan, deployment: &mut Deployment<'_>, rng: &mut StdRng) {
     const BATCH: usize = 500;
     if plan.is_tiered() {

@@ -67,7 +67,8 @@ pub struct Store {
     pub document_readers: DocumentReaders,
     /// The undelivered records of change feeds. A scratch store shares them.
     pub outboxes: Arc<Outboxes>,
-    /// The SSD tier, if tiered storage is enabled. Other code uses the methods in `keyspace/tiering/queries.rs`.
+    /// The SSD tier, if tiered storage is enabled. Other code uses the methods in
+    /// `keyspace/tiering/queries.rs`.
     pub tier: Option<&'static Tier>,
     /// In a scratch store, the hashes and databases of the modified keys. `None` in the main store.
     pub(super) changed_keys: Option<Mutex<BTreeSet<(u64, u16)>>>,

@@ -74,8 +74,8 @@ pub struct Effects {
     pub locks: LockSet,
     pub cold_values: LoadedValues,
     pub expansions: Expansions,
-    /// `Some` in a cache that overflows, where a sweep would soon try each new string. This many more
-    /// bytes of them are compressed as they are stored.
+    /// `Some` in a cache that overflows, where a sweep would soon try each new string. This many
+    /// more bytes of them are compressed as they are stored.
     pub compression_budget: Option<usize>,
     /// What evictions have yet to report to [`Store::admission`].
     pub eviction_feedback: Feedback,
@@ -673,7 +673,8 @@ impl<'a> Keyspace<'a> {
         self.notify(key, KeyEvent::New);
     }
 
-    /// Records a request for a missing key. Returns `true` if an LFU policy has evicted it recently.
+    /// Records a request for a missing key. Returns `true` if an LFU policy has evicted it
+    /// recently.
     #[inline]
     fn record_missing_key(&mut self, key: &Key<'_>) -> bool {
         let id = (self.db, key.hash);

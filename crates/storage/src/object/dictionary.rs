@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use tsubame_types::codec;
 use zstd::zstd_safe::{CDict, DDict};
 
-/// Level 3 saves 4% more than level 1. Below this memory limit, its larger tables take more than that.
+/// Level 3 saves 4% more than level 1. Below this memory limit, its larger tables take more than
+/// that.
 const LEVEL_3_LIMIT_BYTES_MIN: u64 = 10 << 20;
 const DICTIONARY_BYTES_MAX: usize = 64 << 10;
 

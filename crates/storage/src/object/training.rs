@@ -144,7 +144,8 @@ impl Dictionaries {
         self.compressor_for(&self.state.lock(), urgency, is_forced)
     }
 
-    /// Returns a compressor for [`Urgency::Immediate`], unless that would have to wait for another thread.
+    /// Returns a compressor for [`Urgency::Immediate`], unless that would have to wait for another
+    /// thread.
     pub(crate) fn try_compressor(self: &Arc<Self>, is_forced: bool) -> Option<Compressor<'_>> {
         Some(self.compressor_for(&*self.state.try_lock()?, Urgency::Immediate, is_forced))
     }

@@ -42,8 +42,8 @@ impl Keyspace<'_> {
                 };
                 self.capture_for_feeds(key, event, Contents::Removed(entry));
             }
-            // In a feed, `hexpired` has the removed fields. Expiry has captured them, but a command has
-            // already freed them.
+            // In a feed, `hexpired` has the removed fields. Expiry has captured them, but a command
+            // has already freed them.
             (Hexpired, Removed::ExpiredElements { .. }) => {}
             (Hexpired, _) => self.capture_for_feeds(key, Hdel, Contents::Current),
             (event, _) => self.capture_for_feeds(key, event, Contents::Current),

@@ -204,8 +204,8 @@ impl Keyspace<'_> {
         true
     }
 
-    /// Notifies the watching, tracking and blocked clients of a key that a load or another store has
-    /// changed.
+    /// Notifies the watching, tracking and blocked clients of a key that a load or another store
+    /// has changed.
     #[inline(always)]
     pub(crate) fn signal_modified(&mut self, key: &Key<'_>) {
         self.invalidate_key(key);

@@ -9,7 +9,7 @@
 //! | `SWAPDB`, the rollback of a flush, the end of a load | They move with their [`Db`]. |
 //!
 //! The type of an entry never changes in place. Command handlers know nothing of this module: a
-//! mutable lookup notes an indexed value, and the write hook (`changes.rs`) calls `on_change`.
+//! mutable lookup notes an indexed value, and the write hook (`hook.rs`) calls `on_change`.
 
 use tsubame_base::sys::allocation_bytes;
 

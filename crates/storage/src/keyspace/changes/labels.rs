@@ -1,7 +1,7 @@
 //! The index that finds keys by the labels of their values.
 //!
-//! Each [`Db`](crate::keyspace::Db) has its own index, which `indexes.rs` keeps up to date. It keeps the
-//! labels of a value that moves to the SSD tier.
+//! Each [`Db`](crate::keyspace::Db) has its own index, which `indexes.rs` keeps up to date. It
+//! keeps the labels of a value that moves to the SSD tier.
 //!
 //! A value that is already cold when its entry is inserted, by `MOVE` or from a checkpoint, has
 //! unknown labels. They are indexed when the value is loaded, at the latest by the next search.

@@ -27,8 +27,8 @@ use crate::object::{Attempt, Compressor, Dictionaries, Urgency};
 /// The entries that reads have expanded may exceed the memory limit by one part in this many.
 const UNCOUNTED_DIVISOR: u64 = 64;
 
-/// In a cache that overflows, each expansion makes a sweep find and compress another value. That costs
-/// about as much as this many reads of a compressed one.
+/// In a cache that overflows, each expansion makes a sweep find and compress another value. That
+/// costs about as much as this many reads of a compressed one.
 const READS_PER_EXPANSION: u32 = 16;
 
 /// The state that the compact entries of a store share.
@@ -94,8 +94,8 @@ impl Compaction {
         take_up_to(&DECOMPRESSED_BYTES, bytes);
     }
 
-    /// Lets that number decay within about the time after which a value is idle. One thread calls this
-    /// `hz` times a second.
+    /// Lets that number decay within about the time after which a value is idle. One thread calls
+    /// this `hz` times a second.
     pub fn tick(&self, hz: u64) {
         let bytes = self.decompressed_bytes();
         let deleted = bytes.saturating_sub(self.pending_bytes());
@@ -164,8 +164,8 @@ impl Store {
 }
 
 impl Keyspace<'_> {
-    /// Compresses an entry with this `text` before it is inserted. That saves a sweep the search for
-    /// it, and leaves no hole in a slab.
+    /// Compresses an entry with this `text` before it is inserted. That saves a sweep the search
+    /// for it, and leaves no hole in a slab.
     #[inline(never)]
     pub(super) fn compress_new_string(&mut self, entry: &mut Entry, text: &[u8]) {
         let (compaction, budget) = (&self.store.compaction, &mut self.effects.compression_budget);
@@ -295,7 +295,8 @@ impl Keyspace<'_> {
     }
 }
 
-/// Subtracts at most `bytes` from a counter, and returns that amount. Does not write to a counter of 0.
+/// Subtracts at most `bytes` from a counter, and returns that amount. Does not write to a counter
+/// of 0.
 #[inline]
 fn take_up_to(counter: &AtomicU64, bytes: u64) -> u64 {
     let subtract = |old: u64| (old > 0).then(|| old.saturating_sub(bytes));

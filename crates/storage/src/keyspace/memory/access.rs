@@ -1,13 +1,14 @@
-//! The 24 access bits of an entry: the flag of `BLESS`, and an LRU clock in seconds or an LFU counter.
+//! The 24 access bits of an entry: the flag of `BLESS`, and an LRU clock in seconds or an LFU
+//! counter.
 //!
 //! ```text
 //!   LRU:  blessed:1 │ seconds:23
 //!   LFU:  blessed:1 │ epoch:14 │ reused:1 │ counter:8
 //! ```
 //!
-//! The counter is logarithmic: an access increments it with a probability that falls as it grows. It
-//! is decremented for every `lfu-decay-time` minutes without an access. The [`Admission`] knows the
-//! minute of each epoch.
+//! The counter is logarithmic: an access increments it with a probability that falls as it grows.
+//! It is decremented for every `lfu-decay-time` minutes without an access. The [`Admission`] knows
+//! the minute of each epoch.
 //!
 //! The LRM (least recently modified) policies also use the clock, but only writes update it.
 
@@ -99,8 +100,8 @@ impl<'a> AccessClock<'a> {
         Self { ignores_lookups: self.ignores_lookups || no_touch, ..self }
     }
 
-    /// Returns a number below 2^63 that is higher for a key that should be evicted sooner. It does not
-    /// fall as the clock advances.
+    /// Returns a number below 2^63 that is higher for a key that should be evicted sooner. It does
+    /// not fall as the clock advances.
     #[inline]
     pub(crate) fn coldness(self, bits: u32) -> u64 {
         match self.lfu {

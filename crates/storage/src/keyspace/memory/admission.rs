@@ -142,8 +142,8 @@ impl Admission {
 }
 
 impl Round {
-    /// Compares the hit rates of both kinds of ghosts. Returns up to 1 if that of reused keys is higher,
-    /// and down to -1 if it is lower.
+    /// Compares the hit rates of both kinds of ghosts. Returns up to 1 if that of reused keys is
+    /// higher, and down to -1 if it is lower.
     fn finish(&mut self) -> f32 {
         let Feedback { evictions, ghost_hits } = std::mem::take(&mut self.feedback);
         let hits = ghost_hits.map(|it| it as f32);
@@ -192,8 +192,8 @@ impl Ghosts {
         Feedback { evictions, ghost_hits: std::mem::take(&mut self.hits) }
     }
 
-    /// Records a request for a missing key, given by its database and hash. Returns `true` if it has
-    /// been evicted recently, and for one in 63 other keys.
+    /// Records a request for a missing key, given by its database and hash. Returns `true` if it
+    /// has been evicted recently, and for one in 63 other keys.
     pub(crate) fn record_request(&mut self, key: (u16, u64)) -> bool {
         let (at, fingerprint) = self.locate(key);
         let is_match = |ghost: &&mut u8| **ghost >> Self::FINGERPRINT_SHIFT == fingerprint;
@@ -221,7 +221,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the weight after the keys have been replaced twice, with this feedback in each round.
+    /// Returns the weight after the keys have been replaced twice, with this feedback in each
+    /// round.
     fn weight_after(evictions: [u32; 2], ghost_hits: [u32; 2]) -> f32 {
         let admission = Admission::new(0);
         for _ in 0..2 * ROUNDS_PER_TURNOVER {

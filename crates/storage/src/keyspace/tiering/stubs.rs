@@ -62,8 +62,8 @@ impl Tier {
 }
 
 impl Entry {
-    /// Returns a string entry that refers to the record of the value, or to those of its nodes, if there
-    /// are any.
+    /// Returns a string entry that refers to the record of the value, or to those of its nodes, if
+    /// there are any.
     pub fn to_reference(&self) -> Option<Entry> {
         self.to_record_reference().or_else(|| {
             let (obj, mut text) =
@@ -73,7 +73,8 @@ impl Entry {
         })
     }
 
-    /// Creates the entry for a result of [`Entry::to_reference`]. Returns `None` if that is invalid.
+    /// Creates the entry for a result of [`Entry::to_reference`]. Returns `None` if that is
+    /// invalid.
     pub fn from_reference(
         reference: &Entry,
         blocks: &RestoredBlocks,

@@ -1,8 +1,8 @@
 //! Detaches entries from their shards, so that another thread can use them without latches.
 //!
-//! An offloaded command runs on a private scratch store ([`crate::keyspace::Store::new_scratch`]) while its
-//! keys are locked. An empty placeholder replaces each entry, so that key names and counts are
-//! unchanged for commands such as `SCAN`.
+//! An offloaded command runs on a private scratch store ([`crate::keyspace::Store::new_scratch`])
+//! while its keys are locked. An empty placeholder replaces each entry, so that key names and
+//! counts are unchanged for commands such as `SCAN`.
 //!
 //! A key lock applies to a name, so the key is detached from every database that contains it.
 //!

@@ -33,7 +33,8 @@ use super::{COMPACT, Entry, FORM, IDLE, INDIRECT, LAYOUT, MARK, OBJECT, TEXT, Va
 use crate::object::obj::{Obj, ObjType, WrongType};
 use crate::object::{Attempt, Compressor, Dictionary, Template};
 
-/// The pending bytes of the values that have been decompressed in place. The keyspace lets it decay.
+/// The pending bytes of the values that have been decompressed in place. The keyspace lets it
+/// decay.
 pub(crate) static DECOMPRESSED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 const ENCODING_BITS: u32 = 3;

@@ -130,8 +130,8 @@ impl Entry {
         self.record().is_some() || self.obj().is_some_and(Obj::has_stored_nodes)
     }
 
-    /// Returns a string entry that refers to the record of the whole value, if there is one. The string
-    /// holds the location, a byte of flags, the size if any, and the name of the type.
+    /// Returns a string entry that refers to the record of the whole value, if there is one. The
+    /// string holds the location, a byte of flags, the size if any, and the name of the type.
     pub(crate) fn to_record_reference(&self) -> Option<Entry> {
         let location = self.record()?;
         let (size, mut text) =

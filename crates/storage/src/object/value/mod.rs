@@ -1,8 +1,9 @@
 //! The value interface: what the server needs from a value, whatever its type.
 //!
 //! Every type except strings implements [`Value`]. The built-in types have their own variants of
-//! [`Obj`](crate::object::Obj) and their own RDB encodings. Any other type also implements [`Extension`],
-//! and is serialized in the format of a Redis module. See `docs/internals/adding-a-type.md`.
+//! [`Obj`](crate::object::Obj) and their own RDB encodings. Any other type also implements
+//! [`Extension`], and is serialized in the format of a Redis module. See
+//! `docs/internals/adding-a-type.md`.
 
 mod built_in;
 mod descriptor;

@@ -105,8 +105,8 @@ fn mappings_with_huge_pages(maps: &str) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
-/// Returns the address ranges in `/proc/self/maps` that hold the code of a file, or its read-only start
-/// with the constants and the relocation table.
+/// Returns the address ranges in `/proc/self/maps` that hold the code of a file, or its read-only
+/// start with the constants and the relocation table.
 fn code_mappings(maps: &str) -> impl Iterator<Item = (usize, usize)> {
     let mut last_path = "";
     maps.lines().filter_map(move |line| {
@@ -114,7 +114,8 @@ fn code_mappings(maps: &str) -> impl Iterator<Item = (usize, usize)> {
             (line.split_ascii_whitespace(), |hex| usize::from_str_radix(hex, 16).ok());
         let (start, end) = fields.next()?.split_once('-')?;
         let (permissions, offset, path) = (fields.next()?, number(fields.next()?)?, fields.nth(2)?);
-        // The loader has written to later read-only mappings. In a small library, they have offset 0 too.
+        // The loader has written to later read-only mappings. In a small library, they have offset
+        // 0 too.
         let is_start = std::mem::replace(&mut last_path, path) != path && offset == 0;
         let is_code = permissions == "r-xp" || permissions == "r--p" && is_start;
         (is_code && path.starts_with('/')).then_some((number(start)?, number(end)?))
