@@ -437,7 +437,7 @@ mod tests {
         const VALUES: &str = "yes,no,7,70000,70000000,1 2,1 2 3,h 1,127.0.0.1,::1,C,x,normal 1 1 1,\
                               debug,json,iso8601,local1,systemd,now,hostname,allchannels,\
                               allkeys-lru,always,best-effort,panic,relaxed,swapdb,URI,1024,skip,\
-                              0.5,last,uncompressed,strong,async,2,1 evict all";
+                              0.5,last,uncompressed,strong,async,2,1 evict all,optional";
         VALUES.split(',').any(|value| {
             let set = config.set_one(directive, value.as_bytes()).is_ok();
             set && directive.show(config) != directive.show(&Config::default())
