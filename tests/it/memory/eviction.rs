@@ -105,6 +105,23 @@ pub(super) fn counted_memory(client: &mut Client) -> u64 {
     field("used_memory:") - field("mem_not_counted_for_evict:")
 }
 
+/// Regression test: the state that these commands keep in each of 1,024 shards counted as data.
+#[test]
+fn listing_and_saving_all_keys_evicts_nothing() {
+    let server = start("2", "allkeys-lru", &["--latency-tracking", "no"]);
+    let client = &mut server.client();
+    set_all(client, &key_names("key:", 30_000), 10, &[]);
+    set_maxmemory(client, 100_000);
+    for command in ["KEYS none*", "BGSAVE"] {
+        assert!(!call(client, command).starts_with('-'));
+        wait_until("the save ends", || {
+            assert_eq!(call(client, "SET key:0 value"), "+OK");
+            info(client, "rdb_bgsave_in_progress") == 0
+        });
+        assert_eq!(info(client, "evicted_keys"), 0, "{command}");
+    }
+}
+
 /// Creates a set of 21,000 members and about 7 MB. Commands that process all of it are offloaded.
 fn add_large_set(client: &mut Client, key: &str) {
     let members = key_names(&"m".repeat(300), 21_000);

@@ -1,5 +1,7 @@
 //! The memory that large values keep for a snapshot evicts nothing, and has a limit of its own.
 
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
 use std::thread;
 
 use super::eviction::{
@@ -95,6 +97,20 @@ fn write_everywhere(server: &Server) {
 fn assert_growth_is_limited(server: &Server, used: u64) {
     let growth = info(&mut server.client(), "used_memory_peak") - used;
     assert!(growth < 160 * MB, "{growth}");
+}
+
+/// Regression test: `INFO` reported everything that the snapshot had ever copied.
+#[test]
+fn copies_that_have_been_sent_are_not_reported() {
+    let server = start("2", "noeviction", OPTIONS);
+    let client = &mut server.client();
+    call(client, "DEBUG POPULATE 10000 key 10000");
+    let mut replica = TcpStream::connect(("127.0.0.1", server.port)).expect("a connection");
+    replica.write_all(b"REPLCONF capa eof\r\nSYNC\r\n").expect("the request is sent");
+    io::copy(&mut (&replica).take(60 * MB), &mut io::sink()).expect("the snapshot is sent");
+    wait_until("the snapshot has stalled", || info(client, "mem_temporary_snapshots") > 8 * MB);
+    let bytes = info(client, "mem_temporary_snapshots");
+    assert!(bytes < 40 * MB, "{bytes}");
 }
 
 #[test]

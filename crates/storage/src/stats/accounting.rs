@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tsubame_base::sys::allocator::{self, ThreadCounters, thread_balance};
 use tsubame_base::sys::lazy_free::PendingFrees;
-use tsubame_base::sys::temporary::{self, Kind, ThreadRole};
+use tsubame_base::sys::temporary::{self, Kind, ThreadRole, kind};
 use tsubame_base::sys::{TemporaryMemory, large_allocs, monotonic_ms};
 
 use super::memory::MemoryUsage;
@@ -91,6 +91,7 @@ struct ScratchCounters {
     counters: ThreadCounters,
     /// The part of the thread's balance that is untracked.
     base: AtomicI64,
+    is_snapshot: bool,
 }
 
 impl ScratchCounters {
@@ -184,10 +185,20 @@ impl MemoryAccounting {
         (shares + scratch + threads.finished + self.untracked_bytes()).max(0) as u64
     }
 
-    /// Returns the bytes that the running jobs of scratch threads have allocated.
-    pub fn scratch_bytes(&self) -> u64 {
-        let threads = self.scratch.lock();
-        threads.running.iter().map(|thread| thread.balance()).sum::<i64>().max(0) as u64
+    /// Returns the name of each kind of temporary memory and its bytes, and then `jobs`: what the
+    /// other running jobs of scratch threads have allocated.
+    pub fn temporary_bytes(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let mut balances = [0; 2];
+        for thread in &self.scratch.lock().running {
+            balances[usize::from(thread.is_snapshot)] += thread.balance();
+        }
+        // The threads of a snapshot free the copies that the workers have made for it.
+        let [jobs, snapshots] = balances;
+        let kinds = temporary::totals().enumerate().map(move |(index, (name, bytes))| {
+            let balance = if index == kind::Snapshots::INDEX { snapshots } else { 0 };
+            (name, bytes.saturating_add_signed(balance))
+        });
+        kinds.chain([("jobs", jobs.max(0) as u64)])
     }
 
     /// Returns the bytes that count towards `maxmemory`, which excludes temporary memory.
@@ -212,7 +223,8 @@ impl MemoryAccounting {
         let before = temporary::set_role(ThreadRole::Scratch);
         debug_assert_eq!(before, ThreadRole::Untracked);
         let counters = ThreadCounters::current();
-        let counters = Arc::new(ScratchCounters { counters, base: thread_balance().into() });
+        let (base, is_snapshot) = (thread_balance().into(), K::INDEX == kind::Snapshots::INDEX);
+        let counters = Arc::new(ScratchCounters { counters, base, is_snapshot });
         self.scratch.lock().running.push(counters.clone());
         ScratchThread { accounting: self, counters, remainder }
     }

@@ -101,13 +101,9 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("hash_template_keys", hashes.hashes);
     out.field("hash_template_saved_bytes", hashes.saved_bytes);
     out.field("cgroup_memory_limit", CGROUP_BYTES.unwrap_or(0));
-    let others = [
-        ("jobs", server.memory.accounting.scratch_bytes()),
-        ("lua", vm + function_vm as u64),
-        ("log", log.replicas + log.aof),
-        ("clients", clients),
-    ];
-    for (name, bytes) in tsubame_base::sys::temporary::totals().chain(others) {
+    let others =
+        [("lua", vm + function_vm as u64), ("log", log.replicas + log.aof), ("clients", clients)];
+    for (name, bytes) in server.memory.accounting.temporary_bytes().chain(others) {
         out.text.push_str("mem_temporary_");
         out.field(name, bytes);
     }

@@ -12,6 +12,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use tsubame_base::sys::{TemporaryMemory, kind, size_class};
 use tsubame_types::table::{Pointer, Table, cursor_for_hash};
 
 use crate::keyspace::layout::db::{Db, TableId};
@@ -45,6 +46,8 @@ pub(crate) struct Listing {
     handled: HashSet<(TableId, u64)>,
     /// Names of the keys that were removed before the scan reached them.
     removed: KeyNames,
+    /// Covers this structure and its buffers.
+    temporary: TemporaryMemory<kind::Commands>,
 }
 
 impl Listing {
@@ -52,13 +55,15 @@ impl Listing {
     /// ahead of the scan and was not handled before.
     fn mark_handled(&mut self, table: TableId, hash: u64) -> bool {
         (table, cursor_for_hash(hash)) >= (self.table, self.cursor)
-            && self.handled.insert((table, hash))
+            && self.temporary.measure(|| self.handled.insert((table, hash)))
     }
 
     /// Lists a removed entry, unless it was listed already or inserted after the start.
     pub(crate) fn on_remove(&mut self, table: TableId, hash: u64, entry: &Entry) {
         if self.mark_handled(table, hash) {
-            collect_if_live(&*self.collector, self.expiry_cutoff_ms, entry, &mut self.removed);
+            self.temporary.measure(|| {
+                collect_if_live(&*self.collector, self.expiry_cutoff_ms, entry, &mut self.removed);
+            });
         }
     }
 
@@ -98,6 +103,8 @@ fn collect_if_live(
 impl Db {
     /// Starts a listing of the keys that exist now.
     pub fn start_listing(&mut self, collector: &Arc<dyn KeyCollector>, expiry_cutoff_ms: u64) {
+        // The room for a listing is part of its temporary memory, so there is none to spare.
+        self.listings.reserve_exact(1);
         self.listings.push(Listing {
             collector: collector.clone(),
             expiry_cutoff_ms,
@@ -105,6 +112,7 @@ impl Db {
             cursor: 0,
             handled: HashSet::new(),
             removed: KeyNames::default(),
+            temporary: TemporaryMemory::new(size_class(size_of::<Listing>())),
         });
     }
 
@@ -140,6 +148,7 @@ impl ShardData {
         let is_done = listings[at].advance(tables, buckets, names);
         if is_done {
             let removed = listings.swap_remove(at).removed;
+            listings.shrink_to_fit();
             names.count += removed.count;
             names.bytes.extend_from_slice(&removed.bytes);
         }

@@ -24,6 +24,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use tsubame_base::sys::{TemporaryMemory, kind, size_class};
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::Table;
 
@@ -162,6 +163,8 @@ pub(crate) struct SnapshotIter {
     cursor: u64,
     /// Entries copied by writers.
     block: Block,
+    /// Covers this structure, of which there is one in each shard.
+    _temporary: TemporaryMemory<kind::Snapshots>,
 }
 
 impl SnapshotIter {
@@ -171,7 +174,10 @@ impl SnapshotIter {
         tables: Range<TableId>,
         db: u16,
     ) -> Box<Self> {
-        Box::new(Self { sink: sink.clone(), copied_mark, tables, cursor: 0, block: Block::new(db) })
+        let (sink, block) = (sink.clone(), Block::new(db));
+        let bytes = size_class(size_of::<Self>()) + copied_mark.inverted.len();
+        let _temporary = TemporaryMemory::new(bytes);
+        Box::new(Self { sink, copied_mark, tables, cursor: 0, block, _temporary })
     }
 
     /// Copies an entry that is about to change, unless it was copied before. Entries in tables that
@@ -184,7 +190,7 @@ impl SnapshotIter {
 
     /// Copies the entries of about `budget` buckets. Returns `true` when the scan is complete.
     fn advance(&mut self, tables: &mut [Table<Entry>], budget: usize, block: &mut Block) -> bool {
-        let Self { sink, copied_mark, tables: remaining, cursor, block: writer_block } = self;
+        let Self { sink, copied_mark, tables: remaining, cursor, block: writer_block, .. } = self;
         if block.db != writer_block.db {
             block.flush(&**sink, writer_block.db);
         }

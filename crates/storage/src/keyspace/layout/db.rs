@@ -370,7 +370,7 @@ impl Db {
         self.counts.reset(0);
         self.expiry_stats = ExpiryStats::default();
         self.indexes = DbIndexes::default();
-        self.listings.clear();
+        self.listings = Vec::new();
         RemovedTables { tables: std::mem::take(&mut self.tables), snapshot: self.snapshot.take() }
     }
 
@@ -378,7 +378,7 @@ impl Db {
     pub fn take_slot(&mut self, slot: u16) -> Option<RemovedTables> {
         self.close_entry(None);
         let table = std::mem::take(self.table_for_slot_mut(slot)?);
-        self.listings.clear();
+        self.listings = Vec::new();
         let id = self.table_id(slot);
         self.keys -= table.len();
         self.counts.clear_table(id);
