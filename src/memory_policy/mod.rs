@@ -14,17 +14,19 @@ pub use pressure::{MemoryPressure, pressure};
 pub use tier::{TierUsage, demotion_limit_bytes, demotion_target_bytes, memory_budget};
 pub use write_only::{CacheCounts, WriteOnlyDetector, write_only_allowance};
 
-/// The *slack* is 1/N of a limit. Hot values are compacted within that distance of the limit, and
-/// writes may get that far ahead of an unfinished step.
+/// The policy and its steps share three fractions: [`slack`], [`reserve`] and [`large_part`].
 const SLACK_DIVISOR: u64 = 64;
-
-/// The *reserve* is 1/N of a limit: less than the fifth that "data that fit once fits again" leaves
-/// free. That much may stay pending, and that much does not count as free.
 const RESERVE_DIVISOR: u64 = 8;
+const LARGE_PART_DIVISOR: u64 = 4;
 
-/// Fewer pending bytes are never worth a sweep, or the first dictionary.
+/// Fewer pending bytes are never worth a sweep.
 const PENDING_BYTES_MIN: u64 = 256 << 10;
-const FIRST_DICTIONARY_BYTES_MIN: u64 = 1 << 20;
+
+/// The fewest bytes that are a fair sample of the data, for example to train a dictionary.
+pub const SAMPLE_BYTES: u64 = 1 << 20;
+
+/// A measurement is out of date after this time, and a step that had to wait is tried again.
+pub const RECHECK_MS: u64 = 5;
 
 /// Each free byte allows this many more pending bytes. That spreads compaction over the writes that
 /// fill a server, and leaves fewer sparse pages behind.
@@ -33,8 +35,7 @@ const PENDING_PER_FREE_BYTE: u64 = 3;
 /// For this time after an eviction, a cache *overflows*: it would not fit even if it were compact.
 pub const OVERFLOW_MS: u64 = 10_000;
 
-/// Unsent replies may take 1/N of the memory, and always this much.
-const REPLY_DIVISOR: u64 = 4;
+/// Unsent replies may always take this much.
 pub const REPLY_BYTES_MIN: u64 = 32 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,11 +182,8 @@ pub fn shortage(limit: Limit, usage: &Usage) -> u64 {
 /// Returns how much an eviction should release. A cache that overflows also makes room for its next
 /// writes, so that it evicts in batches.
 pub fn eviction_bytes(limit: Limit, usage: &Usage) -> u64 {
-    let ahead = if usage.is_overflowing && usage.tier.is_none() {
-        slack(limit.soft) / RESERVE_DIVISOR
-    } else {
-        0
-    };
+    let works_ahead = usage.is_overflowing && usage.tier.is_none();
+    let ahead = if works_ahead { reserve(slack(limit.soft)) } else { 0 };
     excess(limit, usage, !usage.is_overflowing).max(ahead)
 }
 
@@ -197,22 +195,38 @@ pub fn is_exhausted(limit: Limit, usage: &Usage) -> bool {
 /// Returns `false` if a soft limit needs no step at any usage with this many pending bytes.
 #[inline]
 pub fn may_need_compaction(soft: u64, pending: u64) -> bool {
-    pending > soft / RESERVE_DIVISOR
+    pending > reserve(soft)
 }
 
 /// Returns the usage up to which a limit has room: for hot values to be expanded, and for writes to
 /// continue while compaction waits.
 pub fn usable_bytes(limit: u64) -> u64 {
-    limit - limit / RESERVE_DIVISOR
+    limit - reserve(limit)
 }
 
 /// Returns the memory that the unsent replies of all clients may take, on a server with this much.
 pub fn reply_budget(limit: u64) -> u64 {
-    (limit / REPLY_DIVISOR).max(REPLY_BYTES_MIN)
+    large_part(limit).max(REPLY_BYTES_MIN)
 }
 
-pub fn slack(limit: u64) -> u64 {
-    limit / SLACK_DIVISOR
+/// Returns the part of a quantity that is negligible. Hot values are compacted within the slack of a
+/// limit, and writes may get that far ahead of an unfinished step.
+#[inline]
+pub fn slack(total: u64) -> u64 {
+    total / SLACK_DIVISOR
+}
+
+/// Returns the part of a quantity that is substantial. The reserve of a limit may stay pending, and
+/// does not count as free. It is less than the fifth that "data that fit once fits again" leaves.
+#[inline]
+pub fn reserve(total: u64) -> u64 {
+    total / RESERVE_DIVISOR
+}
+
+/// Returns the part of a quantity that is large, although most of it remains.
+#[inline]
+pub fn large_part(total: u64) -> u64 {
+    total / LARGE_PART_DIVISOR
 }
 
 fn high_water(limit: u64) -> u64 {
@@ -222,12 +236,9 @@ fn high_water(limit: u64) -> u64 {
 /// Returns the pending bytes beyond those that may remain at the limit.
 #[inline]
 fn compactable(limit: u64, usage: &Usage, is_strict: bool) -> u64 {
-    let allowed = if is_strict {
-        slack(limit)
-    } else {
-        usage.write_only_allowance.max(limit / RESERVE_DIVISOR)
-    };
-    let min = if usage.needs_dictionary { FIRST_DICTIONARY_BYTES_MIN } else { PENDING_BYTES_MIN };
+    let allowed =
+        if is_strict { slack(limit) } else { usage.write_only_allowance.max(reserve(limit)) };
+    let min = if usage.needs_dictionary { SAMPLE_BYTES } else { PENDING_BYTES_MIN };
     usage.pending.saturating_sub(allowed.max(min))
 }
 

@@ -177,7 +177,7 @@ proptest! {
             if !model.cycle(limit).limits_writes() {
                 *(if is_compact { &mut model.compact[1] } else { &mut model.idle }) += 4;
             }
-            prop_assert!(model.used() <= MAX + MAX / RESERVE_DIVISOR, "{} bytes", model.used());
+            prop_assert!(model.used() <= MAX + reserve(MAX), "{} bytes", model.used());
         }
         model.blocked.clear();
         prop_assert!(!model.settle(limit).delays_writes());

@@ -1,19 +1,6 @@
 //! Detects a cache whose values are evicted unread, so that compressing them gains nothing.
 
-use super::{RESERVE_DIVISOR, slack};
-
-/// Compression is useless below one cold lookup for this many evictions.
-const EVICTIONS_PER_LOOKUP: u64 = 64;
-
-/// The conclusion is checked again when the keys have been replaced this many times.
-const TURNOVERS_MAX: u64 = 64;
-
-/// A round needs 1/N of the keys to be evicted, and a minimum.
-const ROUND_DIVISOR: u64 = 4;
-const ROUND_EVICTIONS_MIN: u64 = 1024;
-
-/// The allowance rises by the slack of the limit, and by at least this much.
-const STEP_BYTES_MIN: u64 = 1 << 20;
+use super::{SAMPLE_BYTES, large_part, reserve, slack};
 
 /// The totals of a server. A reset of the statistics can lower them.
 #[derive(Debug, Clone, Copy, Default)]
@@ -23,8 +10,8 @@ pub struct CacheCounts {
     pub cold_lookups: u64,
 }
 
-/// Decides in rounds whether a cache is *write-only*. Evictions and lookups each have a goal, and
-/// the first to reach it decides the round.
+/// Decides in rounds whether a cache is *write-only*. A round ends when a quarter of the keys have
+/// been evicted, or earlier if the cold lookups are not negligible beside that many evictions.
 #[derive(Debug, Default)]
 pub struct WriteOnlyDetector {
     round_start: CacheCounts,
@@ -37,12 +24,12 @@ impl WriteOnlyDetector {
     pub fn update(&mut self, counts: CacheCounts, keys: Option<u64>) -> bool {
         let evictions = counts.evicted_keys.wrapping_sub(self.round_start.evicted_keys);
         let lookups = counts.cold_lookups.wrapping_sub(self.round_start.cold_lookups);
-        let goal = (keys.unwrap_or(0) / ROUND_DIVISOR).max(ROUND_EVICTIONS_MIN);
-        // Writes alone may have moved to a set of keys that would fit if it were compact.
-        let is_outdated = self.since.zip(keys).is_some_and(|(since, keys)| {
-            counts.evicted_keys.wrapping_sub(since) / TURNOVERS_MAX > keys
-        });
-        if keys.is_none() || is_outdated || lookups >= goal.max(evictions) / EVICTIONS_PER_LOOKUP {
+        let goal = large_part(keys.unwrap_or(0)).max(1);
+        // Writes alone may have moved to a set of keys that would fit if it were compact. To find
+        // out, all keys are compressed once more as soon as that cost is negligible.
+        let is_outdated = (self.since.zip(keys))
+            .is_some_and(|(since, keys)| keys < slack(counts.evicted_keys.wrapping_sub(since)));
+        if keys.is_none() || is_outdated || lookups > slack(goal.max(evictions)) {
             (self.round_start, self.since) = (counts, None);
         } else if evictions >= goal {
             self.round_start = counts;
@@ -58,8 +45,8 @@ impl WriteOnlyDetector {
 /// Compressed values leave sparse slabs behind that uncompressed ones cannot use. The allowance
 /// therefore rises in steps, and only while defragmentation keeps up.
 pub fn write_only_allowance(limit: u64, old: u64, pending: u64, is_defragmented: bool) -> u64 {
-    let step = slack(limit).max(STEP_BYTES_MIN);
-    if limit <= RESERVE_DIVISOR * step {
+    let step = slack(limit).max(SAMPLE_BYTES);
+    if reserve(limit) <= step {
         // So small a cache can replace all its keys within a tick.
         limit
     } else if pending + step / 2 > old && is_defragmented {

@@ -7,10 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use super::Persistence;
+use crate::memory_policy::RECHECK_MS;
 use crate::server::Server;
-
-/// The interval at which the memory accounting is corrected during the load at startup.
-const CORRECTION_MS: u64 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct LoadMemory {
@@ -41,7 +39,7 @@ pub fn sample_load_memory(server: &Server) -> u64 {
     let state = &Persistence::of(server).load_memory;
     if server.status.is_starting() {
         // Workers free the buffers of the loading thread, which hides the growth of the data.
-        server.memory.accounting.correct_if_older(CORRECTION_MS);
+        server.memory.accounting.correct_if_older(RECHECK_MS);
     }
     let used = server.memory.accounting.counted();
     let used = used.saturating_sub(server.log_memory().beyond_backlog);

@@ -9,15 +9,12 @@ use tsubame_base::sys::temporary::{self, ThreadRole};
 use tsubame_storage::keyspace::{WriteBatch, demote_nodes};
 use tsubame_types::node_tiering::{NodePosition, TieredNodes};
 
-use crate::memory_policy::demotion_target_bytes;
+use crate::memory_policy::{RECHECK_MS, demotion_target_bytes};
 use crate::server::Server;
 use crate::server::tiering::{DeviceStatus, WriteJob, WriteOrigin};
 
 /// The memory in use is checked whenever the value has grown by this much.
 const CHECK_BYTES: usize = 128 << 10;
-
-/// How often the memory accounting is corrected.
-const CORRECTION_AGE_MS: u64 = 2;
 
 /// How often a waiting thread checks for shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -51,7 +48,7 @@ impl<'a> LoadDemoter<'a> {
             return;
         }
         self.checked_bytes = bytes;
-        server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
+        server.memory.accounting.correct_if_older(RECHECK_MS);
         let growth = self.scratch_balance.map_or(0, |start| temporary::counted_balance() - start);
         let used = server.memory_above(0).saturating_add_signed(growth);
         let is_short = max > 0 && used > demotion_target_bytes(max);

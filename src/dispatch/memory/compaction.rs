@@ -9,35 +9,23 @@ use tsubame_storage::keyspace::{
     Compressor, DbFilter, Depth, EvictionScope, Sweep, SweepPosition, SweepStep, Urgency,
 };
 
-use super::cycle::Cycle;
+use super::cycle::{BACKGROUND_PERCENT, Cycle, REPEAT_MS};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
 use crate::dispatch::ticks_per_second;
 use crate::memory_policy::{
-    CacheCounts, Relief, Shortfall, WriteOnlyDetector, usable_bytes, write_only_allowance,
+    CacheCounts, RECHECK_MS, Relief, SAMPLE_BYTES, Shortfall, WriteOnlyDetector, large_part,
+    usable_bytes, write_only_allowance,
 };
 use crate::server::RejectReason;
 use crate::server::command::Stop;
 
-/// The urgent sweep finds too little if it keeps sparing this many times as much as it takes. Short of
-/// the limit, it gives up after this many more bytes. At the limit, it spares nothing any more.
-const SPARED_FACTOR_MAX: u64 = 4;
-const SPARED_BYTES_MAX: u64 = 1 << 20;
-
-/// The urgent sweep pauses for this time if it has to wait, or if its worker only reads.
-const URGENT_INTERVAL_MS: u64 = 5;
-
-/// The share of a worker's time for the background sweep.
-pub(super) const BACKGROUND_PERCENT: u64 = 20;
-/// The entries that it may visit in a second without finding work: while the keyspace changes, when
-/// the search never ends, and otherwise. It earns another visit for this many bytes of work.
+/// The entries that the background sweep may visit in a second without finding work: while the
+/// keyspace changes, when the search never ends, and otherwise. It earns another visit for this many
+/// bytes of work.
 const BUSY_VISITS_PER_SECOND: u64 = 4000;
 const VISITS_PER_SECOND: u64 = 40_000;
 const BYTES_PER_VISIT: u64 = 64;
-
-/// The minimum time between the starts of two passes over the home shards. The urgent sweep pauses
-/// as long if it finds no idle values.
-const PASS_INTERVAL_MS: u64 = 1000;
 
 /// The state of a worker's background sweep.
 #[derive(Debug, Default)]
@@ -66,8 +54,9 @@ pub(in crate::dispatch) struct UrgentSweep {
     /// See [`Sweep::Urgent`].
     density_min: u64,
     has_found_work: bool,
-    /// The bytes that it has spared, minus a multiple of those that it has tried since.
-    spared_bytes: u64,
+    /// By how much the bytes that it has tried fall short of a large part of those that it
+    /// has spared. Short of the limit, it then gives up. At the limit, it spares nothing any more.
+    deficit_bytes: u64,
     /// When it last ended early, and why.
     pause: Option<(u64, Shortfall)>,
     /// The time of its last step, and the worker's number of changes then.
@@ -86,17 +75,17 @@ impl Executor {
         let is_within = |at_ms: u64, interval_ms| now_ms.abs_diff(at_ms) < interval_ms;
         match state.pause {
             Some((at_ms, why @ Shortfall::Exhausted))
-                if !takes_hot && is_within(at_ms, PASS_INTERVAL_MS) =>
+                if !takes_hot && is_within(at_ms, REPEAT_MS) =>
             {
                 return Err(why);
             }
-            Some((at_ms, why @ Shortfall::Waiting)) if is_within(at_ms, URGENT_INTERVAL_MS) => {
+            Some((at_ms, why @ Shortfall::Waiting)) if is_within(at_ms, RECHECK_MS) => {
                 return Err(why);
             }
             _ => {}
         }
         let is_only_reading = cycle.is_first_run && !has_writer && state.last_step.1 == changes;
-        if is_only_reading && is_within(state.last_step.0, URGENT_INTERVAL_MS) {
+        if is_only_reading && is_within(state.last_step.0, RECHECK_MS) {
             return Err(Shortfall::Waiting);
         }
         let relief = self.advance_urgent_sweep(cycle, takes_hot);
@@ -112,12 +101,12 @@ impl Executor {
             return Err(Shortfall::Waiting);
         }
         let is_loading = server.status.is_rejecting(RejectReason::Loading);
-        let UrgentSweep { passed_shards, mut position, density_min, spared_bytes, .. } =
+        let UrgentSweep { passed_shards, mut position, density_min, deficit_bytes, .. } =
             *self.urgent_sweep(db);
         // The accesses of a load say nothing about the use of a value.
         let depth = match takes_hot || is_loading {
             false => Depth::Unused,
-            true if spared_bytes > pending => Depth::All,
+            true if deficit_bytes > large_part(pending) => Depth::All,
             true => Depth::LeastRecent,
         };
         let shard_count = store.shards.count();
@@ -145,8 +134,8 @@ impl Executor {
                 return Err(if waits { Shortfall::Waiting } else { Shortfall::Exhausted });
             }
         }
-        if depth == Depth::Unused && state.spared_bytes > SPARED_BYTES_MAX {
-            state.spared_bytes = 0;
+        if depth == Depth::Unused && state.deficit_bytes > large_part(SAMPLE_BYTES) {
+            state.deficit_bytes = 0;
             return Err(Shortfall::Exhausted);
         }
         Ok(())
@@ -189,8 +178,7 @@ impl Executor {
             return 0;
         }
         let state = &mut self.worker.cron.sweep;
-        let is_due =
-            !(1..=PASS_INTERVAL_MS).contains(&state.next_pass_ms.saturating_sub(self.now_ms));
+        let is_due = !(1..=REPEAT_MS).contains(&state.next_pass_ms.saturating_sub(self.now_ms));
         if state.shard.is_none() && (is_due || compaction.is_forced) {
             let activity = [
                 server.total(|worker| worker.dirty.get()),
@@ -200,7 +188,7 @@ impl Executor {
                 compaction.dictionaries.trainings().into(),
                 server.config.string_compression.get().into(),
             ];
-            state.next_pass_ms = self.now_ms + PASS_INTERVAL_MS;
+            state.next_pass_ms = self.now_ms + REPEAT_MS;
             let has_changed = std::mem::replace(&mut state.activity, activity) != activity;
             if std::mem::take(&mut state.needs_another_pass) || has_changed {
                 state.shard = Some(self.worker_id);
@@ -277,7 +265,7 @@ impl UrgentSweep {
     fn record(&mut self, step: SweepStep, position: SweepPosition) {
         let (tried, spared) = (step.tried_bytes as u64, step.spared_bytes as u64);
         self.has_found_work |= tried + spared > 0;
-        self.spared_bytes = (self.spared_bytes + spared).saturating_sub(SPARED_FACTOR_MAX * tried);
+        self.deficit_bytes = (self.deficit_bytes + large_part(spared)).saturating_sub(tried);
         self.passed_shards += usize::from(step.has_ended_shard);
         self.position = if step.has_ended_shard { SweepPosition::default() } else { position };
     }

@@ -7,22 +7,22 @@ use super::eviction::Sampler;
 use crate::dispatch::executor::Executor;
 use crate::dispatch::task::TASK_SLICE_US;
 use crate::memory_policy::{
-    self as policy, Limit, MemoryPressure, Progress, Relief, Shortfall, Step, Usage,
+    self as policy, Limit, MemoryPressure, Progress, RECHECK_MS, Relief, Shortfall, Step, Usage,
 };
 use crate::server::{LimitState, Server};
 
-/// A loss requires that the memory accounting was corrected within this time, because an untracked
-/// thread may have freed memory since.
-pub(in crate::dispatch) const CORRECTION_AGE_MS: u64 = 10;
+/// The attempts that a cycle makes at one thing, whatever time they take: to correct the accounting
+/// while other threads keep freeing buffers, or to find and evict a key.
+pub(in crate::dispatch) const ATTEMPTS_MAX: usize = 16;
 
-/// A correction takes 60 µs, and an error only makes a cache that overflows a little smaller.
-const OVERFLOW_CORRECTION_AGE_MS: u64 = 1000;
+/// Expensive work that gains little is repeated at this interval: a pass of a sweep that has ended,
+/// and the correction of the accounting in a cache that overflows.
+pub(super) const REPEAT_MS: u64 = 1000;
 
-/// A cycle repeats the correction this often while other threads keep freeing buffers.
-const CORRECTIONS_MAX: usize = 8;
-
-/// At any tenacity, a cycle has time for this many runs of a step that evicts keys.
-const EVICTIONS_MIN: usize = 16;
+/// The share of a worker's time for a background scan that has work to do, and for one that only
+/// looks for some.
+pub(super) const BACKGROUND_PERCENT: u64 = 20;
+pub(in crate::dispatch) const STEADY_PERCENT: u64 = 1;
 
 /// One run of the loop.
 pub(in crate::dispatch) struct Cycle<'a> {
@@ -89,17 +89,16 @@ impl Executor {
             sampler: None,
             compressor: None,
         };
-        let budget_us = budget_us(server.config.maxmemory_eviction_tenacity.get());
+        let budget_us = self.step_budget_us();
         let (mut progress, mut corrections) = (Progress::default(), 0);
         // For each step, the tick of its first run and the number of runs.
         let mut runs = [(0, 0); Step::Refuse as usize + 1];
         while let Some(step) = policy::next_step(limit, &cycle.usage, &progress) {
-            let age_ms = if cycle.usage.is_overflowing && step != Step::Refuse {
-                OVERFLOW_CORRECTION_AGE_MS
-            } else {
-                CORRECTION_AGE_MS
-            };
-            let needs_correction = step.is_lossy() && db.is_none() && corrections < CORRECTIONS_MAX;
+            // An untracked thread may have freed memory since the last correction, which takes 60 µs.
+            // That error only makes a cache that overflows a little smaller.
+            let is_harmless = cycle.usage.is_overflowing && step != Step::Refuse;
+            let age_ms = if is_harmless { REPEAT_MS } else { RECHECK_MS };
+            let needs_correction = step.is_lossy() && db.is_none() && corrections < ATTEMPTS_MAX;
             if needs_correction && accounting.correct_if_older(age_ms) {
                 corrections += 1;
             } else {
@@ -107,7 +106,7 @@ impl Executor {
                 (*start, cycle.is_first_run) =
                     (if *count == 0 { now } else { *start }, *count == 0);
                 *count += 1;
-                let has_time = step >= Step::EvictWithoutQuota && *count <= EVICTIONS_MIN
+                let has_time = step >= Step::EvictWithoutQuota && *count <= ATTEMPTS_MAX
                     || self.micros(now.wrapping_sub(*start)) <= budget_us;
                 let relief = if has_time {
                     self.run_step(step, &mut cycle)
@@ -208,6 +207,11 @@ impl Executor {
         }
     }
 
+    /// Returns the time for which one step may run without a break, in microseconds.
+    pub(in crate::dispatch) fn step_budget_us(&self) -> u64 {
+        budget_us(self.server.config.maxmemory_eviction_tenacity.get())
+    }
+
     #[inline]
     pub(super) fn limit_state(&self, db: Option<u16>) -> &LimitState {
         db.map_or(&self.server.memory.limit_state, |db| &self.server.databases.get(db).limit_state)
@@ -216,7 +220,7 @@ impl Executor {
 
 /// Returns the time for one step of a cycle: 500 µs at the default tenacity of 10, 15% more for each
 /// level above it, and unlimited at 100.
-pub(in crate::dispatch) fn budget_us(tenacity: i64) -> u64 {
+fn budget_us(tenacity: i64) -> u64 {
     match tenacity {
         ..=10 => TASK_SLICE_US.max(50 * tenacity.max(0) as u64),
         11..100 => (500.0 * 1.15f64.powi(tenacity as i32 - 10)) as u64,

@@ -15,43 +15,19 @@ use tsubame_storage::keyspace::{
     EvictionPool, EvictionScope,
 };
 
-use super::cycle::Cycle;
+use super::cycle::{ATTEMPTS_MAX, Cycle};
 use super::server::UNCHECKED_BYTES;
-use crate::dispatch::BackgroundWriter;
 use crate::dispatch::executor::Executor;
-use crate::memory_policy::{Relief, Shortfall, eviction_bytes};
+use crate::dispatch::{BackgroundWriter, ticks_per_second};
+use crate::memory_policy::{
+    RECHECK_MS, Relief, Shortfall, eviction_bytes, large_part, reserve, slack,
+};
 use crate::server::Server;
-
-/// Number of consecutive attempts without an evictable key after which eviction counts as blocked.
-/// This happens when the remaining keys are locked.
-const EMPTY_ATTEMPTS_MAX: usize = 8;
-
-/// Limits the search for the last of a few keys, which may have been deleted since the census.
-const SAMPLE_ROUNDS_MAX: usize = 24;
 
 /// The samples for several evictions come from at most this many shards, and at most as many from each.
 const BATCH_SHARDS: usize = 16;
 
-/// Keys that are locked or in a busy shard are skipped while they make up at most 1/N of the
-/// eligible keys. Skipping more would evict other keys in their place.
-const SKIPPED_DIVISOR: u64 = 32;
-
-/// A *census* is a cached count of the evictable keys in each shard, used to weight the sampling.
-/// It is valid until 1/N of the keys have been evicted, and for at most `CENSUS_MS`.
-const CENSUS_DIVISOR: u64 = 32;
-const CENSUS_MS: u64 = 8;
-/// If databases have rules of their own, a census latches the shards, so it is taken less often.
-const LATCHED_CENSUS_MS: u64 = 100;
-
-/// Each eviction also makes room for reads to expand 1/N of the size of its entry.
-const READ_GROWTH_DIVISOR: u64 = 4;
-
-/// From this number of workers on, they borrow a sampler for each eviction cycle, because its census
-/// takes 8 KB. They always borrow those for quotas.
-const SHARING_WORKERS_MIN: usize = 16;
-
-/// The samplers that no worker has borrowed: at most one for every four workers, and for
-/// each quota one for every worker.
+/// The samplers that no cycle has borrowed. Workers share them, because each takes 8 KB.
 #[allow(clippy::vec_box, reason = "a sampler is moved in and out for each cycle")]
 static IDLE_SAMPLERS: Mutex<Vec<Box<Sampler>>> = Mutex::new(Vec::new());
 
@@ -63,6 +39,7 @@ pub(in crate::dispatch) struct Sampler {
     /// The evictions whose samples have been offered to the pool already.
     sampled_evictions: usize,
     rng: SmallRng,
+    /// The *census*: a cached count of the evictable keys in each shard, which weights the sampling.
     pub(in crate::dispatch) census: EvictableCounts,
     census_ms: u64,
     /// The number of evictions or empty attempts for which the census remains valid.
@@ -121,9 +98,10 @@ impl Sampler {
         self.census.samples_per_shard().min(BATCH_SHARDS)
     }
 
-    /// Returns `true` if eviction may skip another `keys` eligible keys.
+    /// Returns `true` if eviction may skip another `keys` eligible keys, which are locked or in a busy
+    /// shard. They must be negligible, because other keys are evicted in their place.
     fn may_skip(&self, keys: u64) -> bool {
-        (self.skipped + self.census.locked() + keys) * SKIPPED_DIVISOR <= self.census.total()
+        self.skipped + self.census.locked() + keys <= slack(self.census.total())
     }
 
     /// Skips a busy shard if it has few enough keys. Returns `false` otherwise.
@@ -157,7 +135,8 @@ impl Executor {
             return Ok(());
         }
         self.evict_sampled(sampler, bytes, free_sequence)?;
-        if sampler.empty_attempts < EMPTY_ATTEMPTS_MAX { Ok(()) } else { Err(Shortfall::Waiting) }
+        // Attempts keep failing if the remaining keys are locked.
+        if sampler.empty_attempts < ATTEMPTS_MAX { Ok(()) } else { Err(Shortfall::Waiting) }
     }
 
     /// Tries to evict some keys of the largest cache.
@@ -196,11 +175,9 @@ impl Executor {
             self.return_sampler(cycle);
         }
         cycle.sampler.get_or_insert_with(|| {
-            let sampler = if self.shares_sampler(scope) {
+            let sampler = {
                 let idle = &mut *IDLE_SAMPLERS.lock();
                 idle.iter().rposition(|it| it.scope.dbs == scope.dbs).map(|at| idle.swap_remove(at))
-            } else {
-                self.worker.eviction.sampler.take()
             };
             let sampler = sampler.filter(|sampler| sampler.scope == scope);
             let mut sampler = sampler.unwrap_or_else(|| Sampler::new(scope));
@@ -215,19 +192,7 @@ impl Executor {
     pub(super) fn return_sampler(&mut self, cycle: &mut Cycle<'_>) {
         let Some(sampler) = cycle.sampler.take() else { return };
         self.record_latency("eviction-cycle", sampler.taken_at);
-        let is_for_all = |sampler: &Sampler| !matches!(sampler.scope.dbs, DbFilter::Only(_));
-        if !self.shares_sampler(sampler.scope) {
-            self.worker.eviction.sampler = Some(sampler);
-        } else if let idle = &mut *IDLE_SAMPLERS.lock()
-            && (!is_for_all(&sampler)
-                || idle.iter().filter(|it| is_for_all(it)).count() < self.server.worker_count() / 4)
-        {
-            idle.push(sampler);
-        }
-    }
-
-    fn shares_sampler(&self, scope: EvictionScope) -> bool {
-        self.server.worker_count() >= SHARING_WORKERS_MIN || matches!(scope.dbs, DbFilter::Only(_))
+        IDLE_SAMPLERS.lock().push(sampler);
     }
 
     /// Samples keys and evicts the best candidate, if there is one. Evicts further ones of the same
@@ -267,8 +232,11 @@ impl Executor {
         sampler.census.refresh_locked(self.store(), scope);
         let age_ms_max = match sampler.census.total() {
             0 => u64::from(scope.dbs == DbFilter::All),
-            _ if scope.has_rules && sampler.may_skip(0) => LATCHED_CENSUS_MS,
-            _ => CENSUS_MS,
+            // Such a census latches the shards, so it is taken less often.
+            _ if scope.has_rules && sampler.may_skip(0) => {
+                1000 / ticks_per_second(&self.server.config)
+            }
+            _ => RECHECK_MS,
         };
         if sampler.census_attempts == 0 || sampler.census_ms.abs_diff(self.now_ms) >= age_ms_max {
             let server = self.server.clone();
@@ -278,7 +246,7 @@ impl Executor {
                 self.release();
                 counts
             });
-            sampler.census_attempts = (sampler.census.total() / CENSUS_DIVISOR).max(1);
+            sampler.census_attempts = reserve(sampler.census.total()).max(1);
             sampler.census_ms = self.now_ms;
         }
         if !sampler.may_skip(0) {
@@ -302,14 +270,15 @@ impl Executor {
             return Ok(());
         } else if keys > samples {
             // A batch is so small a part of the keys that few are drawn twice.
-            let most = (keys / CENSUS_DIVISOR).min((BATCH_SHARDS * sampler.run_len()) as u64);
+            let most = slack(keys).min((BATCH_SHARDS * sampler.run_len()) as u64);
             let evictions = (most / samples).clamp(1, EVICTION_BATCH_MAX as u64);
             self.sample_keys(sampler, (evictions * samples) as usize)?;
             sampler.sampled_evictions = evictions as usize;
             return Ok(());
         }
         sampler.pool.clear();
-        for _ in 0..SAMPLE_ROUNDS_MAX {
+        // Some keys may have been deleted since the census.
+        for _ in 0..ATTEMPTS_MAX {
             self.sample_keys(sampler, samples as usize)?;
             if sampler.pool.has_at_least(keys) {
                 break;
@@ -421,7 +390,8 @@ impl Executor {
         store.admission.learn(feedback, sampler.census.total(), || store.key_count());
         let db = if let DbFilter::Only(db) = sampler.scope.dbs { Some(db) } else { None };
         self.limit_state(db).record_eviction(self.now_ms);
-        self.store().compaction.count_read_growth(evicted.bytes / READ_GROWTH_DIVISOR);
+        // Each eviction also makes some room for the values that reads expand.
+        self.store().compaction.count_read_growth(large_part(evicted.bytes));
         for (entry, bytes) in evicted.entries.drain(..) {
             self.record_evicted_records(&entry, bytes);
             self.free_evicted(entry, bytes >= LARGE_BYTES);

@@ -1,16 +1,12 @@
 //! The steps that delete expired keys and trim change feeds.
 
-use tsubame_storage::keyspace::{ColdExpiries, Key};
+use tsubame_storage::keyspace::{ColdExpiries, EVICTION_BATCH_MAX, Key};
 
 use super::cycle::Cycle;
 use crate::dispatch::executor::Executor;
 use crate::dispatch::{BackgroundWriter, ticks_per_second};
-use crate::memory_policy::{Relief, Shortfall, shortage};
+use crate::memory_policy::{Relief, Shortfall, reserve, shortage};
 use crate::server::feed_stream;
-
-/// An overflowing cache searches on only while each step finds this many expired keys. It is cheaper to
-/// leave a few of them to the cron, which finds several in one pass through a table.
-const EXPIRED_PER_STEP_MIN: usize = 4;
 
 /// A worker's search for expired keys, which passes all shards.
 #[derive(Debug, Default)]
@@ -55,7 +51,12 @@ impl Executor {
                 None => {}
                 // The step that finishes a shard finds nothing.
                 Some(it) if !cycle.usage.is_overflowing || it.finished => return Ok(()),
-                Some(it) if it.expired.keys + it.expired.hashes >= EXPIRED_PER_STEP_MIN => {
+                // An overflowing cache goes on while that frees a substantial part of a batch of
+                // evictions. The cron finds a few keys at less cost, several in one pass.
+                Some(it)
+                    if (it.expired.keys + it.expired.hashes) as u64
+                        >= reserve(EVICTION_BATCH_MAX as u64) =>
+                {
                     return Ok(());
                 }
                 Some(_) => break,

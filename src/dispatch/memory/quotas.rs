@@ -4,28 +4,24 @@
 //! what no writer has. See `docs/internals/database-limits.md`.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use tsubame_storage::keyspace::{DbFilter, EvictionScope};
 
-use super::compaction::{BACKGROUND_PERCENT, UrgentSweep};
+use super::compaction::UrgentSweep;
+use super::cycle::{BACKGROUND_PERCENT, STEADY_PERCENT};
 use crate::dispatch::BackgroundWriter;
 use crate::dispatch::executor::Executor;
 use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
 use crate::memory_policy::{self, Evicts, Limit, MemoryPressure, Progress, Relief, Shortfall};
 use crate::server::command::Stop;
 
-/// The share of a worker's time for the scan, unless it counts existing keys or has to free memory.
-const STEADY_PERCENT: u64 = 2;
-
-/// After a whole time slice for one database, its writers free nothing for this long.
-const REST_US: u64 = 500;
-
 /// A worker's part in the quotas.
 #[derive(Debug, Default)]
 pub(in crate::dispatch) struct QuotaState {
     pub(super) sweeps: BTreeMap<u16, UrgentSweep>,
-    /// For each database whose last writer ran out of time, the tick at which it did.
-    unfinished: BTreeMap<u16, u64>,
+    /// For each database whose last writer ran out of time, the ticks at which it began and ended.
+    unfinished: BTreeMap<u16, Range<u64>>,
     /// The next home shard and database of the running pass of the scan.
     position: Option<(usize, u16)>,
     /// Whether that pass counts memory, or stops the counting.
@@ -40,9 +36,10 @@ pub(in crate::dispatch) struct QuotaState {
 impl Executor {
     /// Makes room in a database for a write. No latch may be held.
     pub fn enforce_quota(&mut self, db: u16) -> MemoryPressure {
-        // Each of many writers would otherwise take a whole time slice from the other databases.
-        let last = self.worker.cron.quotas.unfinished.get(&db);
-        if last.is_some_and(|at| self.micros(self.ticks().wrapping_sub(*at)) < REST_US)
+        // After a whole step for one database, its writers free nothing for as long. Each of many
+        // writers would otherwise take that time from the other databases.
+        let (start, last) = (self.ticks(), self.worker.cron.quotas.unfinished.get(&db));
+        if last.is_some_and(|it| start.wrapping_sub(it.end) < it.end.wrapping_sub(it.start))
             && let Some(limit) = self.quota_limit(db)
         {
             let usage = self.memory_usage(Some(db));
@@ -50,7 +47,11 @@ impl Executor {
         }
         let pressure = self.free_for_quota(db);
         let (now, unfinished) = (self.ticks(), &mut self.worker.cron.quotas.unfinished);
-        _ = if pressure.is_behind() { unfinished.insert(db, now) } else { unfinished.remove(&db) };
+        _ = if pressure.is_behind() {
+            unfinished.insert(db, start..now)
+        } else {
+            unfinished.remove(&db)
+        };
         pressure
     }
 

@@ -7,9 +7,8 @@ use std::sync::atomic::Ordering;
 
 use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
 use tsubame_base::sys::{CapacityCheck, monotonic_ms, retained_bytes, temporary};
-use tsubame_storage::keyspace::{KeyId, Promotion};
+use tsubame_storage::keyspace::{KeyId, Overflow, Promotion};
 
-use super::eviction::Sampler;
 use crate::dispatch::BackgroundWriter;
 use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
@@ -20,9 +19,6 @@ use crate::server::command::{Command, Flags, Run, Stop, WaitReason};
 /// Far from `maxmemory`, a worker's *balance* (bytes allocated minus bytes freed) may grow by this
 /// much between two checks of one round.
 pub(super) const UNCHECKED_BYTES: u64 = 16 << 10;
-
-/// Limits the time for which commands compress new strings between two checks.
-const COMPRESSION_BUDGET_BYTES: usize = 64 << 10;
 
 /// A worker's view of the memory limit.
 #[derive(Debug, Default)]
@@ -40,7 +36,6 @@ pub struct EvictionState {
     measured_balance: i64,
     /// The last check found room for the worker's balance to reach this.
     checked_balance: Option<i64>,
-    pub(super) sampler: Option<Box<Sampler>>,
     /// The next eviction cycle must take a new census.
     pub(super) needs_census: bool,
 }
@@ -80,7 +75,7 @@ impl Executor {
         match self.server.config.maxmemory.get() {
             0 => {
                 self.worker.eviction.reset();
-                self.effects.compression_budget = None;
+                self.effects.overflow = None;
                 self.effects.cold_values.promotion = Promotion::Always;
                 self.server.memory.over_limit_timer.update(false, self.now_ms);
                 if let Some(limit) = self.soft_limit(self.store().compaction.memory_limit()) {
@@ -190,7 +185,7 @@ impl Executor {
             self.enforce_for_server(Limit::soft(max));
         } else {
             self.worker.eviction.reset();
-            self.effects.compression_budget = None;
+            self.effects.overflow = None;
         }
         if was_refusing && self.server.memory_above(max) > 0 {
             self.worker.eviction.pressure = MemoryPressure::OutOfMemory;
@@ -209,10 +204,10 @@ impl Executor {
             // Keys have been deleted, or the limit was raised. New data may fit if it is compact.
             self.limit_state(None).end_overflow();
         }
-        let budget =
-            if usage.pending < usage.write_only_allowance { 0 } else { COMPRESSION_BUDGET_BYTES };
-        self.effects.compression_budget =
-            (usage.is_overflowing && usage.tier.is_none()).then_some(budget);
+        let compresses = usage.pending >= usage.write_only_allowance;
+        let compression_budget = if compresses { UNCHECKED_BYTES as usize } else { 0 };
+        self.effects.overflow = (usage.is_overflowing && usage.tier.is_none())
+            .then_some(Overflow { compression_budget });
         let (server, state) = (&self.server, &mut self.worker.eviction);
         (state.pressure, state.checked_ms) = (pressure, self.now_ms);
         let max = limit.hard.or(usage.tier.map(|_| limit.soft)).unwrap_or(u64::MAX);

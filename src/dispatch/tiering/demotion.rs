@@ -15,34 +15,20 @@ use tsubame_storage::keyspace::{
 };
 
 use crate::dispatch::executor::Executor;
-use crate::dispatch::memory::cycle::Cycle;
+use crate::dispatch::memory::cycle::{Cycle, STEADY_PERCENT};
 use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
+use crate::dispatch::ticks_per_second;
 use crate::memory_policy::{
-    Relief, Shortfall, TierUsage, Usage, demotion_limit_bytes, demotion_target_bytes, slack,
+    RECHECK_MS, Relief, Shortfall, TierUsage, Usage, demotion_limit_bytes, demotion_target_bytes,
+    reserve, slack,
 };
 use crate::server::tiering::{
     Demoter, DeviceStatus, Pressure, Revolution, Tiering, WriteJob, WriteOrigin,
 };
 
 /// The values that wait for their writes take at most the distance between the target and the limit of
-/// demotion, within these bounds.
-const PENDING_BYTES: (u64, u64) = (512 << 10, 16 << 20);
-
-/// The scan is exhausted if a revolution finds less than 1/N of `maxmemory` to demote.
-const EXHAUSTED_DIVISOR: u64 = 32;
-
-/// The next revolution is forced if less than 1/N of the eligible memory was idle.
-const IDLE_DIVISOR: u64 = 8;
-
-/// The buckets that are visited under one acquisition of a latch.
-const STEP_BUCKETS: usize = 16;
-
-/// The time limit of an urgent scan, and of one by the cron.
-const URGENT_BUDGET_US: u64 = 500;
-const CRON_BUDGET_US: u64 = 1000;
-
-/// How often the memory accounting is corrected while data is loaded or replayed.
-const REPLAY_CORRECTION_MS: u64 = 2;
+/// demotion, and at most this much.
+const DEMOTING_BYTES_MAX: u64 = 16 << 20;
 
 /// The parameters of one call of [`Executor::scan_for_demotion`].
 #[derive(Debug, Clone, Copy)]
@@ -52,6 +38,8 @@ struct ScanRequest {
     /// The scan stops when the memory in use is going to be this low.
     goal_bytes: u64,
     budget_us: u64,
+    /// No further call follows soon, or writers are waiting, so the last batch is written as it is.
+    flushes: bool,
 }
 
 impl Executor {
@@ -89,8 +77,8 @@ impl Executor {
         // Going further than the target keeps the writes large.
         let goal_bytes = demotion_target_bytes(max) - (WriteBatch::BYTES as u64).min(slack(max));
         let is_urgent = used_bytes > demotion_limit_bytes(max);
-        let budget_us = if is_urgent { URGENT_BUDGET_US } else { TASK_SLICE_US };
-        let request = ScanRequest { max, used_bytes, goal_bytes, budget_us };
+        let budget_us = if is_urgent { self.step_budget_us() } else { TASK_SLICE_US };
+        let request = ScanRequest { max, used_bytes, goal_bytes, budget_us, flushes: is_urgent };
         let has_more = server.tiering.iter().any(|it| self.scan_for_demotion(it, request));
         Err(if has_more { Shortfall::OutOfTime } else { Shortfall::Exhausted })
     }
@@ -120,7 +108,8 @@ impl Executor {
         if (demotes_all || max > 0 && used_bytes > demotion_target_bytes(max)) && self.enter_batch()
         {
             let goal_bytes = if demotes_all { 0 } else { demotion_target_bytes(max) };
-            let request = ScanRequest { max, used_bytes, goal_bytes, budget_us: CRON_BUDGET_US };
+            let budget_us = self.cron_scan_budget_us();
+            let request = ScanRequest { max, used_bytes, goal_bytes, budget_us, flushes: true };
             self.scan_for_demotion(tiering, request);
             self.leave_batch();
         } else if let Some(mut demoter) = tiering.demoter.try_lock() {
@@ -132,7 +121,7 @@ impl Executor {
     /// Returns `true` if a task that loads or replays data must wait for demotion.
     pub(in crate::dispatch) fn must_wait_for_demotion(&mut self) -> bool {
         // Such tasks free buffers of other threads, which hides their growth until a correction.
-        self.server.memory.accounting.correct_if_older(REPLAY_CORRECTION_MS);
+        self.server.memory.accounting.correct_if_older(RECHECK_MS);
         self.evict_if_needed();
         // Such a task must not wait for eviction, which may be waiting for the task.
         let can_demote = |it: &Tiering| {
@@ -140,6 +129,10 @@ impl Executor {
         };
         self.worker.eviction.pressure.delays_writes()
             && self.server.tiering.as_ref().is_some_and(can_demote)
+    }
+
+    fn cron_scan_budget_us(&self) -> u64 {
+        1_000_000 / ticks_per_second(&self.server.config) * STEADY_PERCENT / 100
     }
 
     /// Advances the scan for the old chunks of time series.
@@ -153,8 +146,8 @@ impl Executor {
             return;
         }
         let (start, shard_count) = (self.ticks(), self.store().shards.count());
-        while tiering.pending_bytes.get() < PENDING_BYTES.1
-            && self.micros(self.ticks().wrapping_sub(start)) < CRON_BUDGET_US
+        while tiering.pending_bytes.get() < DEMOTING_BYTES_MAX
+            && self.micros(self.ticks().wrapping_sub(start)) < self.cron_scan_budget_us()
             && self.run_scan_step(tiering, demoter, true).is_some()
         {
             if demoter.batch.bytes() >= WriteBatch::BYTES {
@@ -172,14 +165,15 @@ impl Executor {
     /// Advances the scan. Returns `true` if only its time limit stopped it.
     fn scan_for_demotion(&mut self, tiering: &Tiering, request: ScanRequest) -> bool {
         let Some(mut demoter) = tiering.demoter.try_lock() else { return false };
-        let ScanRequest { max, mut used_bytes, goal_bytes, budget_us } = request;
+        let ScanRequest { max, mut used_bytes, goal_bytes, budget_us, flushes } = request;
         if tiering.pressure() != Pressure::Scanning && !tiering.is_exhausted(used_bytes) {
             // The results so far describe other data.
             demoter.revolution = Revolution { start_bytes: used_bytes, ..Revolution::default() };
             tiering.set_pressure(Pressure::Scanning);
         }
         let headroom = demotion_limit_bytes(max) - demotion_target_bytes(max);
-        let pending_max = headroom.clamp(PENDING_BYTES.0, PENDING_BYTES.1);
+        // One batch can fill while another is being written.
+        let pending_max = headroom.clamp(2 * WriteBatch::BYTES as u64, DEMOTING_BYTES_MAX);
         let (start, shard_count) = (self.ticks(), self.store().shards.count());
         let has_more = loop {
             let pending_bytes = tiering.pending_bytes.get();
@@ -193,7 +187,7 @@ impl Executor {
             if demoter.batch.bytes() >= WriteBatch::BYTES {
                 self.submit_batch(tiering, &mut demoter);
             }
-            if demoter.revolution.eligible_bytes > max / EXHAUSTED_DIVISOR
+            if demoter.revolution.eligible_bytes > slack(max)
                 && tiering.pressure() != Pressure::Scanning
             {
                 // The cron has found values that were not eligible before.
@@ -209,7 +203,7 @@ impl Executor {
                 break true;
             }
         };
-        if !has_more || budget_us > TASK_SLICE_US {
+        if !has_more || flushes {
             self.submit_batch(tiering, &mut demoter);
         }
         drop(demoter);
@@ -246,7 +240,7 @@ impl Executor {
             is_waiting: false,
             has_skipped: false,
         };
-        if hand.advance(shards.data_mut(&mut self.held, *shard), STEP_BUCKETS, &mut scan) {
+        if hand.advance(shards.data_mut(&mut self.held, *shard), &mut scan) {
             *shard = (*shard + 1) % shards.count();
             revolution.finished_shards += 1;
         }
@@ -292,7 +286,7 @@ impl Executor {
             self.release();
             *next += 1;
             if next.is_multiple_of(32)
-                && self.micros(self.ticks().wrapping_sub(start)) >= URGENT_BUDGET_US
+                && self.micros(self.ticks().wrapping_sub(start)) >= self.step_budget_us()
             {
                 return TaskProgress::More;
             }
@@ -312,17 +306,17 @@ fn finish_revolution(
     let Revolution { start_bytes, eligible_bytes, demoted_bytes, has_skipped, .. } = *revolution;
     revolution.immovable.finish(&tiering.immovable.lock(), now_ms);
     *tiering.immovable.lock() = std::mem::take(&mut revolution.immovable);
-    let is_exhausted = eligible_bytes <= max / EXHAUSTED_DIVISOR
+    let is_exhausted = eligible_bytes <= slack(max)
         && !has_skipped
         && !(tiering.status() == DeviceStatus::Full && tiering.tier.archive.is_freeing_space());
     // Values that were written during the revolution may be behind the hand.
-    let until_bytes = start_bytes.min(used_bytes) + max / EXHAUSTED_DIVISOR;
+    let until_bytes = start_bytes.min(used_bytes) + slack(max);
     tiering.set_pressure(match is_exhausted {
         true => Pressure::Exhausted { until_bytes },
         false => Pressure::Scanning,
     });
     let is_forced =
-        demoted_bytes < eligible_bytes / IDLE_DIVISOR && used_bytes > demotion_limit_bytes(max);
+        demoted_bytes < reserve(eligible_bytes) && used_bytes > demotion_limit_bytes(max);
     *revolution = Revolution { start_bytes: used_bytes, is_forced, ..Revolution::default() };
     is_exhausted
 }

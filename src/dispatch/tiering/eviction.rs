@@ -7,23 +7,13 @@ use tsubame_types::node_tiering::TieredNodes;
 use tsubame_types::snapshot::IncrementalSnapshot;
 
 use crate::dispatch::executor::Executor;
-use crate::dispatch::memory::cycle::Cycle;
+use crate::dispatch::memory::cycle::{ATTEMPTS_MAX, Cycle};
 use crate::dispatch::memory::eviction::Sampler;
-use crate::memory_policy::{Evicts, Limit, Relief, Shortfall};
+use crate::memory_policy::{Evicts, Limit, Relief, Shortfall, reserve, slack};
 use crate::server::tiering::{DeviceStatus, Tiering};
-
-/// Eviction for the fill level gives up after this many attempts that find only resident values.
-const RESIDENT_ATTEMPTS_MAX: usize = 64;
 
 /// About how much memory the eviction of a cold key frees.
 const COLD_KEY_BYTES: u64 = 48;
-
-/// The policy alone chooses the keys until 1/N of them have made room for something other than
-/// keys.
-const DISPLACED_DIVISOR: u64 = 256;
-
-/// The same, before a value that cannot move is evicted although it is in use.
-const IN_USE_DIVISOR: u64 = 32;
 
 impl Executor {
     /// Returns whether an import has room, or `None` if demotion cannot make any.
@@ -73,7 +63,8 @@ impl Executor {
         if !is_forbidden {
             let sampler = self.take_sampler(cycle, EvictionScope::new(store, DbFilter::All));
             sampler.needs_records = true;
-            if sampler.empty_attempts < RESIDENT_ATTEMPTS_MAX {
+            // An attempt fails if it finds only resident values.
+            if sampler.empty_attempts < ATTEMPTS_MAX {
                 relief = self
                     .refresh_census(sampler)
                     .and_then(|()| self.evict_sampled(sampler, 0, free_sequence));
@@ -101,10 +92,11 @@ impl Executor {
         let keys = sampler.census.total();
         let lost_keys =
             tiering.displaced_keys(keys, self.now_ms) + server.memory_above(max) / COLD_KEY_BYTES;
-        if lost_keys <= keys / DISPLACED_DIVISOR {
+        // A value that is in use goes once the loss is not negligible, and an idle one much earlier.
+        if lost_keys <= reserve(slack(keys)) {
             return Ok(false);
         }
-        let take = || tiering.immovable.lock().take(lost_keys, lost_keys > keys / IN_USE_DIVISOR);
+        let take = || tiering.immovable.lock().take(lost_keys, lost_keys > slack(keys));
         while let Some(value) = take() {
             if self
                 .evict(sampler, value.candidate, free_sequence)

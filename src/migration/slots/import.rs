@@ -26,6 +26,7 @@ use crate::dispatch::{
     Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, drop_slots,
     on_worker, under_barrier,
 };
+use crate::memory_policy::RECHECK_MS;
 use crate::persistence::{is_aof_behind, reply_release_offset};
 use crate::server::command::{Flags, Stop};
 use crate::server::replication::TSUBAME_CAPA;
@@ -60,10 +61,6 @@ const CAUGHT_UP_BYTES_MAX: u64 = 64 * 1024;
 
 /// How often the replicas' acknowledgements are checked.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(1);
-
-/// The memory accounting misses a batch until its next correction, because another thread has
-/// allocated it. A `NOEVICT` import corrects it at this interval, and before each large batch.
-const CORRECTION_AGE_MS: u64 = 10;
 
 /// The reason that an import failed.
 #[derive(Debug, thiserror::Error)]
@@ -246,7 +243,8 @@ fn check_room(
 ) -> Result<Result<(), ImportError>, Stop> {
     let maxmemory = executor.server.config.maxmemory.get();
     let has_room = !job.forbids_eviction || maxmemory == 0 || {
-        executor.server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
+        // The accounting misses a batch until its next correction: another thread has allocated it.
+        executor.server.memory.accounting.correct_if_older(RECHECK_MS);
         executor.has_room_for_import(import_memory_max(maxmemory).saturating_sub(bytes))
     };
     let has_room = has_room && (!job.forbids_eviction || executor.has_quota_for_import());

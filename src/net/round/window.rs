@@ -124,8 +124,7 @@ impl Round {
         } else if !is_single_worker {
             // Another CPU may have used the next latches last. They arrive while this window runs.
             // Evictions also displace the rest of a shard.
-            let (store, is_overflowing) =
-                (&server.engine.store, effects.compression_budget.is_some());
+            let (store, is_overflowing) = (&server.engine.store, effects.overflow.is_some());
             let next = &self.requests[first + self.window.len()..];
             for slot in next[..max.min(next.len())].iter().filter_map(|request| request.slot) {
                 if is_overflowing {

@@ -25,6 +25,7 @@ use super::{
     receive, replace_all,
 };
 use crate::dispatch::under_barrier;
+use crate::memory_policy::RECHECK_MS;
 use crate::persistence::Persistence;
 use crate::server::Server;
 use crate::server::search::Catalog;
@@ -51,9 +52,6 @@ const LIBRARY_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Values with fewer nodes are decoded in parallel, and left to the urgent sweep.
 const COMPRESSED_NODES_MIN: u64 = 1024;
-
-/// How often the memory accounting is corrected while a long value is decoded.
-const CORRECTION_AGE_MS: u64 = 5;
 
 /// Splits the stream into batches of records and dispatches them to the workers.
 pub(super) struct Loader<'a> {
@@ -337,7 +335,7 @@ impl<'a> Loader<'a> {
                     && server.engine.store.compresses_nodes()
                 {
                     // The memory of this thread counts only after a correction.
-                    server.memory.accounting.correct_if_older(CORRECTION_AGE_MS);
+                    server.memory.accounting.correct_if_older(RECHECK_MS);
                     if must_compress(server) {
                         nodes.compress_all();
                     }

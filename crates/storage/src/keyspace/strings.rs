@@ -61,7 +61,7 @@ impl Keyspace<'_> {
         match self.modify_entry(key, modify) {
             None => {
                 let mut entry = new_entry(None);
-                if self.effects.compression_budget > Some(0) {
+                if self.effects.overflow.is_some_and(|it| it.compression_budget > 0) {
                     self.compress_new_string(&mut entry, value);
                 }
                 self.insert_entry(key, entry);

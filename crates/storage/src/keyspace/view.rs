@@ -17,6 +17,7 @@ use super::changes::documents::ChangedDocuments;
 use super::changes::events::Event;
 use super::changes::hook::Change;
 use super::changes::indexes::IndexedWrite;
+use super::compact::Overflow;
 use super::expiry::expire::ExpiryPolicy;
 use super::layout::db::Db;
 use super::layout::shard_data::ShardData;
@@ -74,9 +75,8 @@ pub struct Effects {
     pub locks: LockSet,
     pub cold_values: LoadedValues,
     pub expansions: Expansions,
-    /// `Some` in a cache that overflows, where a sweep would soon try each new string. This many
-    /// more bytes of them are compressed as they are stored.
-    pub compression_budget: Option<usize>,
+    /// `Some` while the server is a cache that overflows.
+    pub overflow: Option<Overflow>,
     /// What evictions have yet to report to [`Store::admission`].
     pub eviction_feedback: Feedback,
     pub documents: ChangedDocuments,
@@ -111,7 +111,7 @@ impl Effects {
         let Self {
             needs_acks: _,
             eviction_feedback: _,
-            compression_budget: _,
+            overflow: _,
             ready,
             events,
             garbage,

@@ -15,8 +15,8 @@ use tsubame_types::codec;
 use tsubame_types::node_compression::NodeStats;
 
 pub(super) use self::pending::PendingBytes;
-pub(super) use self::sweep::Lap;
 pub use self::sweep::{Depth, Sweep, SweepPosition, SweepStep};
+pub(super) use self::sweep::{Lap, STEP_BUCKETS};
 use super::store::Store;
 use super::view::Keyspace;
 use crate::key::Key;
@@ -30,6 +30,13 @@ const UNCOUNTED_DIVISOR: u64 = 64;
 /// In a cache that overflows, each expansion makes a sweep find and compress another value. That
 /// costs about as much as this many reads of a compressed one.
 const READS_PER_EXPANSION: u32 = 16;
+
+/// The state of a worker in a cache that overflows, where a sweep would soon try each new string.
+#[derive(Debug, Clone, Copy)]
+pub struct Overflow {
+    /// New strings are compressed as they are stored, until the results take this many more bytes.
+    pub compression_budget: usize,
+}
 
 /// The state that the compact entries of a store share.
 #[derive(Debug)]
@@ -168,16 +175,18 @@ impl Keyspace<'_> {
     /// for it, and leaves no hole in a slab.
     #[inline(never)]
     pub(super) fn compress_new_string(&mut self, entry: &mut Entry, text: &[u8]) {
-        let (compaction, budget) = (&self.store.compaction, &mut self.effects.compression_budget);
+        let compaction = &self.store.compaction;
         match entry.pending_bytes() {
             0 => {}
             _ if codec::looks_random(text) => entry.set_incompressible(true),
-            bytes => {
-                *budget = budget.map(|it| it.saturating_sub(bytes));
+            _ => {
                 if let Some(mut compressor) =
                     compaction.dictionaries.try_compressor(compaction.is_forced)
                 {
                     compaction.compact(entry, &mut compressor);
+                }
+                if let Some(Overflow { compression_budget }) = &mut self.effects.overflow {
+                    *compression_budget = compression_budget.saturating_sub(entry.size());
                 }
             }
         }
@@ -185,7 +194,7 @@ impl Keyspace<'_> {
 
     /// Decides about a value that is being read repeatedly.
     pub(super) fn is_worth_expanding(&self) -> bool {
-        self.effects.compression_budget.is_none() || rand::random_ratio(1, READS_PER_EXPANSION)
+        self.effects.overflow.is_none() || rand::random_ratio(1, READS_PER_EXPANSION)
     }
 
     pub(super) fn may_expand_for_read(&self) -> bool {

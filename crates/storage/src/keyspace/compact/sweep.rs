@@ -17,7 +17,7 @@ use crate::keyspace::view::Keyspace;
 use crate::object::entry::Entry;
 
 /// A step ends after this many buckets, or when it has tried this many bytes.
-const STEP_BUCKETS: usize = 16;
+pub(crate) const STEP_BUCKETS: usize = 16;
 const STEP_BYTES: usize = 2048;
 
 /// A smaller value counts as this much work.

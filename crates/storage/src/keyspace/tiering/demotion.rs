@@ -13,6 +13,7 @@ use super::immovable::ImmovableValues;
 use super::node_demotion::{LongValueQueue, may_be_offloaded, moves_by_age, moves_by_nodes};
 use super::write_batch::WriteBatch;
 use crate::key::Key;
+use crate::keyspace::compact::STEP_BUCKETS;
 use crate::keyspace::layout::db::{Db, TableId};
 use crate::keyspace::layout::shard_data::ShardData;
 use crate::keyspace::memory::db_memory::DbMemory;
@@ -74,16 +75,11 @@ pub struct DemotionScan<'a> {
 }
 
 impl ClockHand {
-    /// Visits the entries of up to `buckets` buckets, and demotes about one batch at most. Returns
+    /// Visits the entries of a few buckets, and demotes about one batch at most. Returns
     /// `true` at the end of the shard, and is then ready for the next one.
-    pub fn advance(
-        &mut self,
-        shard: &mut ShardData,
-        buckets: usize,
-        scan: &mut DemotionScan<'_>,
-    ) -> bool {
+    pub fn advance(&mut self, shard: &mut ShardData, scan: &mut DemotionScan<'_>) -> bool {
         let ShardData { dbs, staged, locked, .. } = shard;
-        let mut remaining = buckets;
+        let mut remaining = STEP_BUCKETS;
         while remaining > 0 {
             let dbs = if self.is_in_staged { staged.as_deref_mut() } else { Some(&mut *dbs) };
             if !self.long_values.is_empty() {
