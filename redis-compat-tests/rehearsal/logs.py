@@ -34,7 +34,8 @@ FATAL_AOF_ERROR = ("Can't recover from AOF write error when the AOF fsync policy
 REDIS_REPLICA = (r"Replica \S+ is not a Tsubame server",)
 OLD_PASSWORD = ("The shared configuration overrides requirepass",)
 # The operator configures one node after the other.
-NEW_FEED = ("The primary has the change feed .*, but this replica does not",)
+NEW_FEED = ("The primary has the change feed .*, but this replica does not",
+            "The shared configuration overrides change-feed")
 
 REPLICA_LEAVES = (rf"Connection with replica \S+:[1-9]\d* lost: {CLOSED}",)
 ROLE_CHANGE = (

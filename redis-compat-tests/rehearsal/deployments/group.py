@@ -42,6 +42,10 @@ class Group(Deployment):
         self.site.run("redis-cli", *self.site.tls, "-p", node.settings["sentinel-port"],
                       "sentinel", command, GROUP, expect=expect)
 
+    def configure_feed(self, definition: str) -> None:
+        self.primary().cli("cluster share config", "change-feed")
+        super().configure_feed(definition)
+
     def change_default_user(self, *rules: str) -> None:
         self.random.choice(self.nodes).cli("acl setuser default", *rules)
 

@@ -119,6 +119,9 @@ fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             "The cluster shares its users. Change the password with ACL SETUSER default.",
         ));
     }
+    if cx.server.is_group() {
+        check_group_settings(&pairs)?;
+    }
     pubsub::flush_pending_events(cx);
     let config = &cx.server.config;
     check_databases(config, &pairs)?;
@@ -163,6 +166,23 @@ fn config_set_shared(cx: &mut SharedCx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
+/// Refuses a change on one member of a group if a failover must not undo it.
+fn check_group_settings(pairs: &[(&[u8], &[u8])]) -> CommandResult {
+    let mut names = pairs.iter().filter_map(|(name, _)| shareable_name(name));
+    let Some(name) = names.find(|name| matches!(*name, "change-feed" | "database-limits")) else {
+        return Ok(());
+    };
+    let reason = format!(
+        "a failover would undo this change, because the group does not share the setting. Send \
+         CLUSTER SHARE CONFIG {name} to the primary, and then repeat this command"
+    );
+    Err(set_error(name, reason))
+}
+
+fn set_error(name: &str, reason: String) -> CommandError {
+    CommandError::text(SetError::Failed { name: name.to_owned(), reason }.to_string())
+}
+
 /// Checks the values that depend on the databases of this server.
 fn check_databases(config: &Config, pairs: &[(&[u8], &[u8])]) -> CommandResult {
     pairs.iter().try_for_each(|(name, value)| {
@@ -172,7 +192,7 @@ fn check_databases(config: &Config, pairs: &[(&[u8], &[u8])]) -> CommandResult {
             "database-limits" => config.check_database_limits(value),
             _ => Ok(()),
         };
-        result.map_err(|reason| CommandError::text(SetError::Failed { name, reason }.to_string()))
+        result.map_err(|reason| set_error(&name, reason))
     })
 }
 

@@ -346,6 +346,9 @@ fn tool_neither_adds_nor_promotes_a_node_without_the_feed() {
     succeed(&format!("add-node {a} {b} --shards 0"));
     assert_eq!(define(&mut second.client(), "feed events=del"), "+OK");
     fail(&format!("failover {a} {a}"), "lacks the change feed");
+    fail(&format!("remove-node {a} {a}"), "lacks the change feed");
+    succeed(&format!("remove-node {a} {a} --force --dry-run"));
+    succeed(&format!("failover {a} {a} --force"));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod membership;
 mod messages;
 mod security;
 mod sentinel;
+mod settings;
 mod shutdown;
 
 use std::cell::Cell;

@@ -195,6 +195,9 @@ impl<'a> Deployment<'a> {
             this.form_cluster();
         } else if plan.has(Feature::Group) {
             this.form_group();
+            if plan.has(Feature::DatabaseLimits) {
+                expect_ok(this.port(0), "CLUSTER SHARE CONFIG database-limits");
+            }
         }
         this.wait_until_stable();
         this

@@ -313,6 +313,36 @@ fn large_keys_among_small_ones_count_towards_the_capacity() {
 }
 
 #[test]
+fn node_without_the_protection_receives_keys_only_by_force() {
+    let nodes: [Server; 3] = start_nodes();
+    let [a, b, c] = nodes.each_ref().map(address);
+    nodes.iter().for_each(|node| ok(node, "CONFIG SET maxmemory-policy allkeys-lru"));
+    set_limits(&mut nodes[0].client(), "1 evict none");
+    set_limits(&mut nodes[1].client(), "1 evict volatile");
+    let cause = format!("{b} lacks the protection (noeviction) of database 1 of {a}");
+    let needs_force = |line: String| {
+        fail(&line, &cause);
+        succeed(&format!("{line} --force --dry-run"));
+    };
+    needs_force(format!("create --replicas 1 {a} {b}"));
+    succeed(&format!("create --replicas 0 {a}"));
+    needs_force(format!("add-node {a} {b}"));
+    needs_force(format!("add-node {a} {b} --shards 0"));
+    needs_force(format!("resize --replicas 0 {a} {b}"));
+    succeed(&format!("add-node {a} {b} --no-rebalance --force"));
+    needs_force(format!("rebalance {a}"));
+    succeed(&format!("rebalance {a} --force"));
+    needs_force(format!("remove-node {a} {a}"));
+    // The policy of a node can protect a database too.
+    ok(&nodes[2], "CONFIG SET maxmemory-policy noeviction");
+    succeed(&format!("add-node {a} {c} --shards 0 --dry-run"));
+    // So can that of the source, beside a cache.
+    ok(&nodes[0], "CONFIG SET maxmemory-policy noeviction");
+    set_limits(&mut nodes[0].client(), "1 evict all");
+    fail(&format!("remove-node {a} {a}"), "(noeviction) of database 0");
+}
+
+#[test]
 fn only_a_cache_gives_way_to_moved_slots() {
     for quota in ["0", "8mb"] {
         let nodes = [(); 2].map(|()| Server::start(&[OPTIONS, UNCOMPRESSED].concat()));

@@ -1,5 +1,6 @@
 //! The command line of `tsubame cluster`.
 
+use super::plan::Plan;
 use super::{rebalance, resize};
 use crate::common::CommonArgs;
 
@@ -21,6 +22,23 @@ pub(crate) struct Args {
     pub(super) action: Action,
 }
 
+// The options that disable checks of a plan. A doc comment would replace that of each subcommand.
+#[derive(Clone, Copy, clap::Args)]
+pub(super) struct Overrides {
+    /// Moves slots even if the target would exceed its maxmemory.
+    #[arg(long)]
+    allow_eviction: bool,
+    /// Gives keys to a node even if it lacks their eviction rules or change feeds.
+    #[arg(long)]
+    force: bool,
+}
+
+impl Overrides {
+    pub(super) fn apply(self, plan: &mut Plan) {
+        (plan.allows_eviction, plan.is_forced) = (self.allow_eviction, self.force);
+    }
+}
+
 #[derive(clap::Subcommand)]
 pub(super) enum Action {
     /// Creates a cluster from running nodes. In an existing cluster, new nodes become replicas.
@@ -28,6 +46,9 @@ pub(super) enum Action {
         /// The number of replicas per primary.
         #[arg(long, value_name = "N", default_value_t = 1)]
         replicas: usize,
+        /// Accepts a replica that lacks the eviction rules or change feeds of its primary.
+        #[arg(long)]
+        force: bool,
         /// The nodes. Among nodes at the same location, the first ones become primaries.
         #[arg(value_name = "HOST:PORT", required = true)]
         nodes: Vec<String>,
@@ -54,9 +75,8 @@ pub(super) enum Action {
         /// Moves no slots to the new shards.
         #[arg(long)]
         no_rebalance: bool,
-        /// Moves slots even if the target would exceed its maxmemory.
-        #[arg(long)]
-        allow_eviction: bool,
+        #[command(flatten)]
+        overrides: Overrides,
     },
     /// Removes live or failed nodes. Their slots go to a replica, or else to the other shards.
     RemoveNode {
@@ -69,9 +89,8 @@ pub(super) enum Action {
         /// Assigns the slots of a failed shard to the other shards. Their keys are lost.
         #[arg(long)]
         discard_slots: bool,
-        /// Moves slots even if the target would exceed its maxmemory.
-        #[arg(long)]
-        allow_eviction: bool,
+        #[command(flatten)]
+        overrides: Overrides,
     },
     /// Creates or changes a cluster so that it consists of exactly these nodes, in equal shards.
     Resize(resize::Args),
@@ -88,7 +107,8 @@ pub(super) enum Action {
         /// The replica to promote. By default, the one with the most data.
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
-        /// Does not contact the primary. Without strong consistency, this can lose writes.
+        /// Does not contact the primary. Without strong consistency, this can lose writes. Also
+        /// accepts a replica that lacks the eviction rules or change feeds of the primary.
         #[arg(long)]
         force: bool,
         /// Like --force, but also works without a majority of the primaries. Not available with

@@ -10,11 +10,11 @@ mod balance;
 mod capacity;
 mod consistency;
 mod describe;
-mod feeds;
 mod migrate;
 mod placement;
 mod plan;
 mod problems;
+mod protection;
 mod rebalance;
 mod recover;
 mod resize;
@@ -47,7 +47,9 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
     let (cluster, plan) = match action {
         Action::Status { cluster } => return status::run(session, &cluster).await,
         Action::Recover { cluster, yes } => return recover::run(session, &cluster, yes).await,
-        Action::Create { replicas, nodes } => return create_with(session, &nodes, replicas).await,
+        Action::Create { replicas, force, nodes } => {
+            return create_with(session, &nodes, replicas, force).await;
+        }
         Action::Consistency { cluster, mode, copies } => {
             return consistency::configure(session, &cluster, mode.as_deref(), copies).await;
         }
@@ -55,19 +57,19 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
             return consistency::set_voters(session, &cluster, &nodes).await;
         }
         Action::Resize(args) => return resize::run(session, &args).await,
-        Action::AddNode { cluster, nodes, shards, no_rebalance, allow_eviction } => {
+        Action::AddNode { cluster, nodes, shards, no_rebalance, overrides } => {
             let mut cluster = migrate::load_stable(session, &cluster).await?;
             let new = cluster.add_candidates(topology::connect_all(session, &nodes).await?).await?;
             let shards = shards.unwrap_or(cluster.group_name().is_empty().into());
             let mut plan = plan::add_nodes(&mut cluster.members, &new, shards, !no_rebalance)?;
-            plan.allows_eviction = allow_eviction;
+            overrides.apply(&mut plan);
             (cluster, plan)
         }
-        Action::RemoveNode { cluster, nodes, shard, discard_slots, allow_eviction } => {
+        Action::RemoveNode { cluster, nodes, shard, discard_slots, overrides } => {
             let mut cluster = migrate::load_stable(session, &cluster).await?;
             let removed = cluster.find_departing(session, &nodes).await?;
             let mut plan = plan::remove_nodes(&mut cluster.members, removed, shard, discard_slots)?;
-            plan.allows_eviction = allow_eviction;
+            overrides.apply(&mut plan);
             (cluster, plan)
         }
         Action::Rebalance(args) => return rebalance::run(session, &args).await,
@@ -82,7 +84,7 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
             let option = takeover.then_some("TAKEOVER").or(force.then_some("FORCE"));
             let mut plan = plan::failover(&mut cluster.members, primary, replica, option)?;
             // An explicit failover may be the only way to keep the shard available.
-            plan.allows_eviction = true;
+            (plan.allows_eviction, plan.is_forced) = (true, option.is_some());
             (cluster, plan)
         }
     };
@@ -96,10 +98,16 @@ pub(super) async fn create(
     replicas: usize,
     timeout: Duration,
 ) -> Result<()> {
-    create_with(&Session { connector, report: Report::silent(), timeout }, nodes, replicas).await
+    let session = Session { connector, report: Report::silent(), timeout };
+    create_with(&session, nodes, replicas, false).await
 }
 
-async fn create_with(session: &Session, nodes: &[String], replicas: usize) -> Result<()> {
+async fn create_with(
+    session: &Session,
+    nodes: &[String],
+    replicas: usize,
+    is_forced: bool,
+) -> Result<()> {
     let shards = nodes.len() / replicas.saturating_add(1);
     if shards == 0 {
         return Err(Error::Other(format!("too few nodes for --replicas {replicas}")));
@@ -108,7 +116,7 @@ async fn create_with(session: &Session, nodes: &[String], replicas: usize) -> Re
     let seed = topology::find_seed(&nodes).await?;
     let mut cluster = migrate::load_stable(session, &seed).await?;
     let listed = cluster.add_candidates(nodes).await?;
-    let plan = plan::create(&mut cluster.members, &listed, shards)?;
+    let plan = Plan { is_forced, ..plan::create(&mut cluster.members, &listed, shards)? };
     if shards < 3
         && replicas > 0
         && !plan.assignments.is_empty()
@@ -138,9 +146,7 @@ async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()
     describe::describe(report, &cluster.members, plan, &shared);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     capacity::check(&cluster.members, plan, session.timeout).await?;
-    if !shared.contains(&feeds::SETTING) {
-        feeds::check(&cluster.members, plan).await?;
-    }
+    protection::check(&cluster.members, plan, &shared).await?;
     if plan.copies.as_ref().is_some_and(|(_, targets)| !targets.is_empty()) {
         // A conflict between ACL users must be found before the first change.
         users::of_cluster(cluster).await?;

@@ -27,6 +27,8 @@ pub(super) struct Plan {
     pub(super) moves: Vec<Move>,
     /// Slots may move to a node that has too little memory for them.
     pub(super) allows_eviction: bool,
+    /// Keys may go to a node that lacks their eviction rules or change feeds.
+    pub(super) is_forced: bool,
 }
 
 impl Plan {

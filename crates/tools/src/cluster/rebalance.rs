@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::args::Overrides;
 use super::weights::{self, Metric};
 use super::{execute, migrate, perform, plan, summarize, zones};
 use crate::common::topology::{self, Member};
@@ -22,16 +23,15 @@ pub(crate) struct Args {
     /// The time for which the load is measured.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     sample: u32,
-    /// Moves slots even if the target would exceed its maxmemory.
-    #[arg(long)]
-    allow_eviction: bool,
+    #[command(flatten)]
+    overrides: Overrides,
 }
 
 pub(super) async fn run(session: &Session, args: &Args) -> Result<()> {
     let report = &session.report;
     let mut cluster = migrate::load_stable(session, &args.cluster).await?;
     if args.by == Metric::Zone {
-        let repair = zones::plan_repair(report, &mut cluster, args.allow_eviction).await?;
+        let repair = zones::plan_repair(report, &mut cluster, args.overrides).await?;
         return execute(session, &cluster, &repair).await;
     }
     topology::check_can_migrate(&cluster.members)?;
@@ -39,7 +39,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<()> {
     let weights = weights::measure(&cluster, args.by, sample, session.timeout).await?;
     let tolerance = if args.by == Metric::Slots { 0.0 } else { f64::from(args.threshold) / 100.0 };
     let mut plan = plan::rebalance(&mut cluster.members, &weights, tolerance);
-    plan.allows_eviction = args.allow_eviction;
+    args.overrides.apply(&mut plan);
     let imbalance = describe_imbalance(&cluster.members, &weights, tolerance);
     imbalance.into_iter().filter(|_| args.by != Metric::Slots).for_each(|it| report.warn(it));
     // The moves come first, because a primary gets a vote with its first slot.
@@ -49,7 +49,7 @@ pub(super) async fn run(session: &Session, args: &Args) -> Result<()> {
             cluster = migrate::load_stable(session, &args.cluster).await?;
         }
     }
-    let repair = zones::plan_repair(report, &mut cluster, args.allow_eviction).await?;
+    let repair = zones::plan_repair(report, &mut cluster, args.overrides).await?;
     if plan.moves.is_empty() || !repair.failovers.is_empty() {
         return execute(session, &cluster, &repair).await;
     }

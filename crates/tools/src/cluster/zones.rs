@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tsubame_base::CompactSort;
 use tsubame_cluster::zones::{self, ShardZones};
 
+use super::args::Overrides;
 use super::placement::replicas_of;
 use super::plan::{self, Plan, has_slots, select};
 use super::{capacity, consistency};
@@ -55,9 +56,11 @@ pub(super) fn warn_if_unavoidable(report: &Report, members: &[Member], strong: O
 pub(super) async fn plan_repair(
     report: &Report,
     cluster: &mut Cluster,
-    allows_eviction: bool,
+    overrides: Overrides,
 ) -> Result<Plan> {
-    let mut plan = Plan { allows_eviction, ..Plan::default() };
+    let mut plan = Plan::default();
+    overrides.apply(&mut plan);
+    let allows_eviction = plan.allows_eviction;
     if find_majority(&cluster.members, None).is_none()
         || consistency::strong_info(cluster).await?.is_some()
     {

@@ -281,9 +281,14 @@ impl Info {
         self.0.keys().filter_map(parse).collect()
     }
 
+    /// Returns a part of a line of `INFO databases`, or an empty string if it is missing.
+    pub(crate) fn database_part(&self, number: u32, part: &str) -> &str {
+        self.text_part(&format!("database_{number}"), part)
+    }
+
     /// Returns the `evict` options of `database-limits`, such as `0 evict none, 1 evict all`.
     pub(crate) fn eviction_rules(&self) -> String {
-        let rule = |number| match self.text_part(&format!("database_{number}"), "evict") {
+        let rule = |number| match self.database_part(number, "evict") {
             "default" => None,
             rule => Some(format!("{number} evict {rule}")),
         };

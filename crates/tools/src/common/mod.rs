@@ -7,6 +7,7 @@ mod compression;
 mod connection;
 mod deployment;
 mod error;
+pub(super) mod protection;
 mod report;
 mod session;
 pub(super) mod topology;

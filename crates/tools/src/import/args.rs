@@ -43,6 +43,9 @@ pub(crate) struct Args {
     /// if the target evicts or refuses a key.
     #[arg(long)]
     pub(super) skip_memory_check: bool,
+    /// Accepts a target that lacks the eviction rules or change feeds of the source.
+    #[arg(long)]
+    pub(super) force: bool,
     /// The ACL user on the source.
     #[arg(long, value_name = "NAME", default_value = "default")]
     source_user: String,

@@ -9,7 +9,7 @@ use super::source::SourceSide;
 use super::survey::Survey;
 use super::{Args, compatibility, functions, indexes};
 use crate::ServerCommands;
-use crate::common::{Deployment, Error, Node, Report, Result};
+use crate::common::{Deployment, Error, Node, Report, Result, protection};
 
 /// A larger difference between two clocks changes the TTLs too much.
 const CLOCK_SKEW_MAX_MS: i64 = 2000;
@@ -122,6 +122,9 @@ async fn check_target(
         let remedy = "Use --replace to overwrite or delete them";
         problems.push(format!("the target has {existing} key(s). {remedy}"));
     }
+    if !args.force {
+        problems.extend(check_protection(source, target).await?);
+    }
     if let Some(last) = source.databases().await?.pop_last()
         && let Err(error) = target.connector.connect_to_keys(to, last).await
     {
@@ -136,6 +139,26 @@ async fn check_target(
         report.step(json!({ "action": "replace", "node": to, "keys": existing }));
     }
     Ok(problems)
+}
+
+/// Returns a problem if a primary of the target lacks an eviction rule or a feed of the source.
+async fn check_protection(source: &Deployment, target: &Deployment) -> Result<Option<String>> {
+    if source.primaries[0].info("server").await?.text("tsubame_version").is_empty() {
+        return Ok(None);
+    }
+    let mut infos = Vec::new();
+    for node in &target.primaries {
+        infos.push(protection::read_info(node).await?);
+    }
+    for node in &source.primaries {
+        let info = protection::read_info(node).await?;
+        for side in target.primaries.iter().zip(&infos) {
+            if let Some(problem) = protection::find_missing((node, &info), side, &[]).await? {
+                return Ok(Some(problem));
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// Expiry times are absolute, so a target whose clock is ahead would delete keys early.

@@ -333,6 +333,24 @@ fn only_a_cache_may_evict_imported_keys() {
 }
 
 #[test]
+fn target_without_the_protection_or_the_feeds_of_the_source_needs_force() {
+    for (setting, cause) in [
+        (["--database-limits", "0 evict none"], "lacks the protection (noeviction) of database 0"),
+        (["--change-feed", "log match=other"], "lacks the change feed"),
+    ] {
+        let source = Server::start(&setting);
+        let target = Server::start(&["--maxmemory-policy", "allkeys-lru"]);
+        ok(&source, "SET job payload");
+        restrict(&source, "");
+        fail(&target, &source, "", cause);
+        fail(&target, &source, USER, cause);
+        assert_eq!(call_node(&target, "DBSIZE"), ":0");
+        succeed(&target, &source, "--force");
+        assert_eq!(call_node(&target, "EXISTS job"), ":1");
+    }
+}
+
+#[test]
 fn target_that_fills_up_fails_the_import() {
     for (policy, cause) in [("noeviction", "OOM"), ("allkeys-random", "has evicted keys")] {
         let (source, target) = (Server::start(&[]), Server::start(&["--maxmemory-policy", policy]));

@@ -6,6 +6,7 @@
 mod stages;
 
 use self::stages::{STAGES, Stage, Target};
+use super::args::Overrides;
 use super::{consistency, migrate, perform, plan, summarize, zones};
 use crate::common::topology::{self, Cluster, Member, unassigned_slots};
 use crate::common::{Error, Node, Result, Session};
@@ -21,9 +22,8 @@ pub(crate) struct Args {
     /// Only lets listed nodes that are empty join again, without a role. Ignores nodes that are down.
     #[arg(long, conflicts_with = "only_shrink")]
     only_rejoin: bool,
-    /// Moves slots even if the target would exceed its maxmemory.
-    #[arg(long)]
-    allow_eviction: bool,
+    #[command(flatten)]
+    overrides: Overrides,
     /// All nodes of the resulting cluster. Other members are removed.
     #[arg(value_name = "HOST:PORT", required = true)]
     nodes: Vec<String>,
@@ -65,7 +65,7 @@ async fn resize(session: &Session, args: &Args) -> Result<()> {
         if !is_changed {
             check_later_stages(&cluster, &target, &STAGES[index + 1..]).await?;
         }
-        plan.allows_eviction = args.allow_eviction;
+        args.overrides.apply(&mut plan);
         perform(session, &cluster, &plan).await?;
         is_changed = true;
         if report.is_dry_run {
@@ -82,7 +82,7 @@ async fn resize(session: &Session, args: &Args) -> Result<()> {
         let health = check_health(&cluster, &target).await;
         // After a dry run, the nodes that the stages remove are still members.
         cluster.members.retain(|member| !member.is_leaving);
-        let plan = zones::plan_repair(report, &mut cluster, args.allow_eviction).await?;
+        let plan = zones::plan_repair(report, &mut cluster, args.overrides).await?;
         if !plan.failovers.is_empty() {
             health?;
             perform(session, &cluster, &plan).await?;

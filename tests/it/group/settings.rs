@@ -1,0 +1,45 @@
+//! The settings that a failover must not undo.
+
+use super::Group;
+use crate::support::wait_until;
+use crate::tools::cluster::{address, fail, succeed};
+
+const SETTINGS: [(&str, &str); 2] = [("database-limits", "0 evict none"), ("change-feed", "log")];
+
+#[test]
+fn limits_and_feeds_change_only_if_shared_and_then_survive_a_failover() {
+    let mut group = Group::start("--maxmemory-policy allkeys-lru");
+    for (name, value) in SETTINGS {
+        let set = |node: usize| group.nodes[node].client().call(&["CONFIG", "SET", name, value]);
+        let remedy = format!("CLUSTER SHARE CONFIG {name}");
+        for refusal in [set(0), set(1)].map(|reply| reply.to_string()) {
+            assert!(refusal.starts_with("-ERR") && refusal.contains(&remedy), "{refusal}");
+        }
+        assert_eq!(group.call(0, &format!("CONFIG GET {name}")), format!(r#"["{name}", ""]"#));
+        assert_eq!(group.call(0, &remedy), "+OK");
+        assert_eq!(set(0).to_string(), "+OK");
+    }
+    // A new member has neither setting until it has joined.
+    let new = group.add_node();
+    assert_eq!(group.call(new, "CONFIG SET maxmemory-policy allkeys-lru"), "+OK");
+    let [old, added] = [0, new].map(|node| address(&group.nodes[node]));
+    succeed(&format!("add-node {old} {added}"));
+    succeed(&format!("failover {old} {old} --to {added}"));
+    assert_eq!(group.wait_for_primary(&[1, 2, new]), new);
+    assert!(group.call(new, "INFO memory").contains("maxmemory_policy:noeviction"));
+    assert_eq!(group.call(new, "SET user Ada"), "+OK");
+    wait_until("the feed has the change", || group.call(new, "XRANGE log - +").contains("Ada"));
+}
+
+#[test]
+fn only_the_tool_refuses_a_failover_to_a_member_without_the_protection() {
+    let mut group = Group::start("--maxmemory-policy allkeys-lru --shutdown-on-sigterm failover");
+    group.restart_with(1, "--database-limits 0 evict none");
+    group.wait_until_in_sync();
+    let [first, protected] = [0, 1].map(|node| address(&group.nodes[node]));
+    succeed(&format!("failover {first} {first} --to {protected}"));
+    fail(&format!("failover {first} {protected}"), "lacks the protection");
+    group.wait_until_in_sync();
+    group.restart_with(1, "");
+    group.wait_for_primary(&[0, 2]);
+}
