@@ -62,7 +62,7 @@ pub use client::{
     BlockedState, Client, ColdReads, Multi, Prefixes, QueuedCommand, ReplyMode, RetryState,
     Subscriptions, UnblockReason, WatchedKey,
 };
-pub use databases::{ClientLimits, DatabaseState, DatabaseStates};
+pub use databases::{ClientLimits, DatabaseState, DatabaseStates, Lane};
 pub use debug_switches::{DebugSwitches, REPLY_PEAK_RESET_MS};
 pub use defrag::{DefragState, WorkerPass};
 pub use describe_client::{

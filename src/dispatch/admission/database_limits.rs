@@ -7,13 +7,14 @@ use std::sync::atomic::Ordering;
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_base::sys::monotonic_ms;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::busy_script_error;
 use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::memory::server::command_may_allocate;
-use crate::server::Server;
 use crate::server::command::{Command, CommandError, CommandResult, Flags, Run, WaitReason};
+use crate::server::{Lane, Server};
 
 /// No turn is reserved further ahead. Clients that time out and reconnect would otherwise push the
 /// turns of all others back without a limit.
@@ -78,10 +79,17 @@ pub(in crate::dispatch) fn check_in_script(
     let Call { executor, client, command, args, .. } = call;
     let (server, limits) = (&executor.server, &mut client.limits);
     let rate = server.config.database_limits.get(client.db).rate;
-    // The script itself is counted last.
-    let is_paid = limits.db == client.db && client.commands + 1 < limits.paid_until;
-    if rate > 0 && is_charged(command) && !is_paid {
-        server.databases.get(client.db).reserve(1, rate, monotonic_ms());
+    if rate > 0 && is_charged(command) {
+        limits.charged = limits.charged.saturating_add(1);
+        let (size, now_ms) = (Lane::for_size(limits.charged, rate), monotonic_ms());
+        let mut schedule = server.databases.get(client.db).schedule.lock();
+        schedule.reserve(if size == Lane::Small { limits.lane } else { size }, 1, rate, now_ms);
+        if size == Lane::Large {
+            limits.debtor_until_ms = schedule.next_turn_ms(size);
+            if let Some(script) = limits.script {
+                schedule.record_large_script(script, now_ms);
+            }
+        }
         if client.db != script_db {
             limits.script_db = Some(client.db);
         }
@@ -100,8 +108,11 @@ pub(in crate::dispatch) fn check_in_script(
 /// Returns `true` if a command counts towards the rate. Every connection starts in database 0, so
 /// logins, administration and Pub/Sub do not.
 fn is_charged(command: &Command) -> bool {
-    command.flags.intersects(Flags::READONLY | Flags::WRITE)
-        || matches!(command.spec.run, Run::Script { .. })
+    command.flags.intersects(Flags::READONLY | Flags::WRITE) || is_script(command)
+}
+
+fn is_script(command: &Command) -> bool {
+    matches!(command.spec.run, Run::Script { .. })
 }
 
 /// Reserves a turn for the command, or for those of an `EXEC`, and stops until it has come.
@@ -111,12 +122,23 @@ fn wait_for_turn(call: &mut Call<'_>) -> CommandResult {
     let charged = call.commands().filter(|(_, command, _)| is_charged(command));
     let charges: SmallVec<[(u16, u32); 8]> =
         charged.map(|(db, ..)| db).chain(call.client.limits.script_db).filter_map(rate).collect();
-    let Some(&(db, rate)) = charges.first() else { return Ok(()) };
+    let Some(&(db, rate)) = charges.first() else {
+        // A script may still select a database that has a rate.
+        (call.client.limits.charged, call.client.limits.script) = (0, None);
+        return Ok(());
+    };
     let (commands, count) = (call.client.commands, charges.len() as u64);
-    let (limits, state, now_ms) =
-        (&mut call.client.limits, server.databases.get(db), monotonic_ms());
-    if limits.db != db || limits.paid_until < commands + count {
-        let turns = charges.iter().map(|(db, _)| server.databases.get(*db).next_turn_ms());
+    let is_large = charges.iter().any(|it| Lane::for_size(count as u32, it.1) == Lane::Large);
+    let script = call.commands().find(|(_, command, _)| !is_large && is_script(command));
+    let script = script.map(|(.., args)| xxh3_64(args.at(1)));
+    let (limits, now_ms) = (&mut call.client.limits, monotonic_ms());
+    if limits.db != db || limits.paid_until < commands + count || limits.script != script {
+        let schedule = |db| server.databases.get(db).schedule.lock();
+        let must_pay_debt = is_large
+            || now_ms < limits.debtor_until_ms
+            || script.is_some_and(|script| schedule(db).is_large_script(script, now_ms));
+        let lane = if must_pay_debt { Lane::Large } else { Lane::Small };
+        let turns = charges.iter().map(|(db, _)| schedule(*db).next_turn_ms(lane));
         let wait_ms = turns.max().unwrap_or(0).saturating_sub(now_ms);
         if wait_ms > RESERVATION_MS_MAX {
             (limits.paid_until, limits.ready_ms) =
@@ -125,14 +147,20 @@ fn wait_for_turn(call: &mut Call<'_>) -> CommandResult {
         }
         // A client that keeps waiting gets longer turns, which saves timers and system calls.
         let is_busy = wait_ms > 0 && count == 1 && now_ms <= limits.ready_ms + 2;
-        let batch = if is_busy { 2 * limits.batch } else { 1 }.min(rate / 1000).clamp(1, BATCH_MAX);
+        let batch = if is_busy && script.is_none() { 2 * limits.batch } else { 1 };
+        let batch = batch.min(rate / 1000).clamp(1, BATCH_MAX);
         for (db, rate) in charges {
-            server.databases.get(db).reserve(batch, rate, now_ms);
+            schedule(db).reserve(lane, batch, rate, now_ms);
+        }
+        if is_large {
+            limits.debtor_until_ms = schedule(db).next_turn_ms(lane);
         }
         (limits.db, limits.batch, limits.ready_ms) = (db, batch, now_ms + wait_ms);
+        (limits.lane, limits.charged, limits.script) = (lane, count as u32, script);
         limits.paid_until = commands + count * u64::from(batch);
         if wait_ms > 0 {
-            state.delayed_commands.fetch_add(count * u64::from(batch), Ordering::Relaxed);
+            let delayed = &server.databases.get(db).delayed_commands;
+            delayed.fetch_add(count * u64::from(batch), Ordering::Relaxed);
         }
     }
     if limits.ready_ms > now_ms { Err(WaitReason::Rate.into()) } else { Ok(()) }

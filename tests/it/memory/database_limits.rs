@@ -390,6 +390,35 @@ fn commands_above_the_rate_wait() {
 }
 
 #[test]
+fn debt_delays_large_requests_from_any_connection_but_leaves_small_ones_a_share() {
+    let script = vec![vec!["EVAL", "for n = 1, 6000 do redis.call('incr', 'n') end", "0"]];
+    let transaction =
+        |count| [vec![vec!["MULTI"]], vec![vec!["INCR", "n"]; count], vec![vec!["EXEC"]]].concat();
+    for large in [transaction(6000), script] {
+        // The debt is a minute.
+        let server = Server::start(&["--threads", "2", "--database-limits", "0 rate 100"]);
+        let [sender, reconnected, other] = &mut [0; 3].map(|db| connect(&server, db));
+        pipeline(sender, large.clone());
+        let started = Instant::now();
+        sender.send(&["GET", "n"]).expect("sent");
+        let (last, queued) = large.split_last().expect("a request has a command");
+        pipeline(reconnected, queued.to_vec());
+        reconnected.send(last).expect("sent");
+        for _ in 0..4 {
+            pipeline(other, transaction(2));
+            other.call(&["EVAL", "return redis.call('incr', 'n')", "0"]);
+        }
+        assert_eq!(call(other, "GET n"), "\"6012\"");
+        assert!(started.elapsed() < Duration::from_secs(30));
+        assert!(!sender.has_reply());
+        set_limits(other, "");
+        sender.read().expect("a reply");
+        reconnected.read().expect("a reply");
+        assert_eq!(call(other, "GET n"), "\"12012\"");
+    }
+}
+
+#[test]
 fn exhausted_rate_delays_only_the_data_commands_of_its_database() {
     let server = Server::start(&["--threads", "1", "--database-limits", "0 rate 1"]);
     let [waiting, other] = &mut [0, 0].map(|db| connect(&server, db));
