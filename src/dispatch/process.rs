@@ -250,7 +250,13 @@ fn run_with_locks(call: &mut Call<'_>) -> Result<(), Stop> {
             if !call.executor.effects.is_empty() {
                 call.executor.commit();
             }
-            result
+            match result {
+                Err(Stop::NeedsBarrier) if call.executor.is_in_batch() => {
+                    call.with_keyspace(KeyspaceAccess::Values, run_inline)
+                }
+                Err(Stop::NeedsBarrier) => Err(Stop::Wait(WaitReason::Latch)),
+                result => result,
+            }
         }
         _ if !executor.is_in_batch() => Err(Stop::Wait(WaitReason::Latch)),
         Run::OnShard(_) => call.with_keys(run_or_offload),

@@ -12,6 +12,7 @@
 
 pub mod aof;
 pub mod checkpoint;
+pub mod format;
 pub mod full_sync;
 pub mod load;
 mod load_memory;

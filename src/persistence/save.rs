@@ -441,15 +441,20 @@ impl Write for IncrementalFsyncFile {
 
 /// Returns an encoder for the configured RDB format and compression.
 pub fn rdb_encoder(server: &Server) -> Encoder {
-    let format = match server.config.rdb_format.get() {
+    let format = resolve_format(server, server.config.rdb_format.get());
+    Encoder { format, compress: server.config.rdbcompression.get() }
+}
+
+/// Returns the format that a value of `rdb-format` selects.
+pub(super) fn resolve_format(server: &Server, value: RdbFormat) -> Format {
+    match value {
         RdbFormat::Auto => identity_format(server),
         RdbFormat::Valkey80 => Format::Valkey80Plain,
         RdbFormat::Redis14 => Format::Redis14,
         RdbFormat::Redis12 => Format::Redis12,
         RdbFormat::Redis11 => Format::Redis11,
         RdbFormat::Redis10 => Format::Redis10,
-    };
-    Encoder { format, compress: server.config.rdbcompression.get() }
+    }
 }
 
 /// Like [`rdb_encoder`], but selects another format if the configured one cannot represent `value`.
@@ -461,7 +466,7 @@ pub fn payload_encoder(server: &Server, value: ValueRef<'_>) -> Encoder {
 }
 
 /// Returns the complete format of the server that this one presents itself as.
-fn identity_format(server: &Server) -> Format {
+pub(super) fn identity_format(server: &Server) -> Format {
     if server.config.identity().is_redis() { Format::Redis17 } else { Format::Valkey80 }
 }
 

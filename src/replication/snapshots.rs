@@ -220,14 +220,7 @@ fn choose_format(server: &Server, formats: RdbFormats) -> Result<Format, Snapsho
 
 /// Returns `true` if a value of this type has an element with a TTL.
 fn has_ttls(server: &Server, kind: ObjType) -> Result<bool, SnapshotError> {
-    let checked = under_barrier(server, move |executor| {
-        let server = executor.server.clone();
-        let shards = &server.engine.store.shards;
-        (0..shards.count()).any(|shard| {
-            let dbs = shards.data_mut(&mut executor.held, shard).dbs();
-            dbs.values().any(|db| db.has_element_ttls(kind))
-        })
-    });
+    let checked = under_barrier(server, move |it| it.keyspace(0).find_element_ttl(kind).is_some());
     checked.wait(server).ok_or(SnapshotError::Cancelled)
 }
 

@@ -9,11 +9,12 @@ use std::marker::PhantomData;
 
 use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Change, Key, KeyEvent, NotifyClass, Subkeys, Typed};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, NotifyClass, ObjType, Subkeys, Typed};
 
 pub(crate) use self::expire::{expire, expireat, pexpire, pexpireat};
 pub(crate) use self::ttl::{expiretime, persist, pexpiretime, pttl, ttl};
 use super::{CommandError, Cx};
+use crate::persistence::format::check_element_ttl;
 
 /// A value whose elements can have expiry times.
 pub(crate) trait Collection: Typed + Default {
@@ -39,8 +40,8 @@ pub(crate) trait Collection: Typed + Default {
     fn error(text: &'static str) -> CommandError;
 
     /// Checks that a command may give elements an expiry time.
-    fn check_support(_cx: &Cx<'_>) -> Result<(), CommandError> {
-        Ok(())
+    fn check_support(cx: &Cx<'_>) -> Result<(), CommandError> {
+        check_element_ttl(cx, if Self::IS_HASH { ObjType::Hash } else { ObjType::Set })
     }
 
     /// Runs before a command looks up the key to change the named elements.

@@ -17,16 +17,15 @@ use tsubame_types::Limits;
 use tsubame_types::list::{End, List};
 use tsubame_types::listpack::Value;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
-use tsubame_types::set::Set;
 use tsubame_types::stream::UNOWNED;
 
 use crate::commands::cost::{self, copy_steps, offload_if_expensive};
-use crate::commands::element_ttl::Collection;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Outcome, PendingReply, Run, WaitReason, int_arg,
 };
 use crate::dispatch::{Pool, spawn_on_pool};
+use crate::persistence::format::check_element_ttl;
 use crate::persistence::save::{accepts_newer_rdb, payload_encoder, rdb_encoder};
 use crate::server::Server;
 use crate::session::ClientFlags;
@@ -349,8 +348,8 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.ks.stats.expired_keys.add(cx.identity().select(1, 0));
     } else {
         let has_member_ttls = matches!(entry.obj(), Some(Obj::Set(set)) if set.is_volatile());
-        if has_member_ttls {
-            Set::check_support(cx)?;
+        if entry.min_field_expiry_ms().is_some() {
+            check_element_ttl(cx, entry.kind())?;
         }
         let is_portable = rdb::is_portable(args.at(3)) && *payload == *args.at(3);
         propagate_restore(cx, args, &entry, (is_portable, options.is_absolute));

@@ -6,8 +6,8 @@ use tsubame_types::hash::Hash;
 
 use super::FieldChanges;
 use super::read::bulk_or_null;
-use crate::commands::element_ttl::record_past_expiry;
 use crate::commands::element_ttl::syntax::{self, Expiry};
+use crate::commands::element_ttl::{Collection, record_past_expiry};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
@@ -60,7 +60,10 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         false => _ = cx.ks.read::<Hash>(&key)?,
     }
     let expires_at_ms = match expiry {
-        Expiry::Time(format, time) => Some(format.parse_expiry_ms(cx, time)?),
+        Expiry::Time(format, time) => {
+            Hash::check_support(cx)?;
+            Some(format.parse_expiry_ms(cx, time)?)
+        }
         _ => None,
     };
     let is_past = expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at));

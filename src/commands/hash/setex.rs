@@ -6,8 +6,8 @@ use tsubame_storage::keyspace::KeyEvent;
 use tsubame_types::hash::{Hash, SetOutcome, Ttl};
 
 use super::FieldChanges;
-use crate::commands::element_ttl::record_past_expiry;
 use crate::commands::element_ttl::syntax::{self, Expiry};
+use crate::commands::element_ttl::{Collection, record_past_expiry};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -102,6 +102,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Expiry::Unspecified => (Ttl::Clear, None),
         Expiry::Keyword => (Ttl::Keep, None),
         Expiry::Time(format, time) => {
+            Hash::check_support(cx)?;
             let at = format.parse_expiry_ms(cx, time)?;
             (Ttl::At(at), Some(at))
         }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use tsubame_base::protocol::Args;
-use tsubame_config::{Config, ProtectedAction, SetContext, SetError, shareable_name};
+use tsubame_config::{
+    Choice, Config, ProtectedAction, RdbFormat, SetContext, SetError, shareable_name,
+};
 use tsubame_consensus::{Consensus, Section, SharedConfig};
 
 use crate::commands::{
@@ -12,6 +14,7 @@ use crate::commands::{
 };
 use crate::node::cluster::apply_cluster_settings;
 use crate::node::shared_config::settings;
+use crate::persistence::format::find_problem;
 use crate::server::RejectReason;
 
 static CONFIG: CommandSpec = CommandSpec {
@@ -122,6 +125,7 @@ fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.server.is_group() {
         check_group_settings(&pairs)?;
     }
+    check_rdb_format(cx, &pairs)?;
     pubsub::flush_pending_events(cx);
     let config = &cx.server.config;
     check_databases(config, &pairs)?;
@@ -177,6 +181,16 @@ fn check_group_settings(pairs: &[(&[u8], &[u8])]) -> CommandResult {
          CLUSTER SHARE CONFIG {name} to the primary, and then repeat this command"
     );
     Err(set_error(name, reason))
+}
+
+fn check_rdb_format(cx: &Cx<'_>, pairs: &[(&[u8], &[u8])]) -> CommandResult {
+    const NAME: &str = "rdb-format";
+    let value = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(NAME.as_bytes()));
+    let format = value.and_then(|(_, value)| {
+        RdbFormat::WORDS.iter().find(|(word, _)| value.eq_ignore_ascii_case(word.as_bytes()))
+    });
+    let Some(&(_, format)) = format else { return Ok(()) };
+    find_problem(cx, format)?.map_or(Ok(()), |reason| Err(set_error(NAME, reason)))
 }
 
 fn set_error(name: &str, reason: String) -> CommandError {

@@ -8,7 +8,6 @@ use crate::commands::element_ttl::{self, Collection};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
-use crate::persistence::save::rdb_encoder;
 
 pub(super) const MEMBERS: Arg =
     Arg::block("members", &[Arg::integer("nummembers"), Arg::string("member").multiple()])
@@ -126,14 +125,6 @@ impl Collection for Set {
     const EXPIRE_EVENT: KeyEvent = KeyEvent::Sexpire;
     const EXPIRED_EVENT: KeyEvent = KeyEvent::Sexpired;
     const PERSIST_EVENT: KeyEvent = KeyEvent::Spersist;
-
-    /// Saves would fail, which stops all writes, including those that remove the TTL.
-    fn check_support(cx: &Cx<'_>) -> Result<(), CommandError> {
-        let is_supported = cx.is_replay() || rdb_encoder(cx.server).format.has_member_ttls();
-        is_supported
-            .then_some(())
-            .ok_or(CommandError::err("TTLs of set members need rdb-format auto"))
-    }
 
     fn error(text: &'static str) -> CommandError {
         let text = text.replace("FIELD", "MEMBER").replace("Field", "Member");

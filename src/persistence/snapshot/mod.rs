@@ -44,6 +44,7 @@ use self::spool::Spool;
 use self::stream::{Sequencer, SnapshotWriter};
 use self::walker::Walker;
 use crate::dispatch::{Executor, ShardWalk, Task, apply_index_reset, under_barrier};
+use crate::persistence::format::format_for_data;
 use crate::persistence::{Persistence, spill_area};
 use crate::server::Server;
 use crate::server::slot_migrations::SlotMigration;
@@ -78,6 +79,7 @@ pub enum Header {
     /// With a [complete](Format::is_complete) format, the oldest version that has the types of all
     /// values. It is known only at the end, so the caller must then overwrite the start of the
     /// output with the magic string of [`SnapshotPoint::format`]. The checksum anticipates that.
+    /// If the encoder's format cannot hold the data, the default format replaces it.
     Oldest,
 }
 
@@ -182,7 +184,7 @@ pub(crate) fn take_with_permit(
     let memory_limit = server.engine.store.compaction.memory_limit();
     let shared = Arc::new(SharedState { memory_limit, handle, limit, ..SharedState::default() });
     let config = server.config.clone();
-    let copier = Copier {
+    let mut copier = Copier {
         encoder,
         config,
         admission: server.engine.store.admission.clone(),
@@ -191,8 +193,15 @@ pub(crate) fn take_with_permit(
         shared: shared.clone(),
         sender,
     };
-    let point = under_barrier(server, |it| create_snapshot_point(it, copier, at_snapshot_point));
+    let point = under_barrier(server, move |executor| {
+        if header == Header::Oldest {
+            let server = executor.server.clone();
+            copier.encoder.format = format_for_data(&server, &executor.keyspace(0), encoder.format);
+        }
+        create_snapshot_point(executor, copier, at_snapshot_point)
+    });
     let point = point.wait(server).ok_or(SnapshotError::Cancelled)??;
+    let encoder = Encoder { format: point.format, ..encoder };
     let scratch = server.memory.accounting.scratch_thread(&shared.temporary);
     let out = &mut UntrackedWriter { out, scratch: &scratch };
     let spool = Spool::new(spill_area(server), 2 * shared.queued_bytes_max(), &shared);

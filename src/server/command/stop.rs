@@ -17,7 +17,7 @@ pub enum Stop {
     Retry,
     /// An undeclared key is unavailable. The transaction restarts with that key in its lock set.
     Conflict,
-    /// The transaction restarts under the global barrier.
+    /// The transaction, or a top-level `Run::Local` command, restarts under the global barrier.
     NeedsBarrier,
     /// It is too expensive for a worker, and runs again on the offload pool.
     Offload,

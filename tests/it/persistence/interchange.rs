@@ -184,11 +184,13 @@ fn a_large_stream_keeps_the_order_of_its_released_entries() {
 
 #[test]
 fn a_selected_format_never_loses_data_silently() {
-    let server = start_with(true, &[COMMON, PRODUCERS, "CONFIG SET rdb-format redis10; SAVE"]);
+    let mut server = start_with(true, &[COMMON, PRODUCERS, "CONFIG SET rdb-format redis10; SAVE"]);
     assert!(server.log().contains("omits the IDMP state"), "{}", server.log());
+    run(&mut server.client(), &["CONFIG SET rdb-format auto", FIELD_TTLS, "SAVE"]);
+    server.restart(&[&options(true)[..], &["--rdb-format", "redis10"]].concat());
     let client = &mut server.client();
-    run(client, &[FIELD_TTLS]);
-    assert!(call(client, "SAVE").starts_with('-'));
+    run(client, &["DEBUG RELOAD"]);
+    assert_eq!(call(client, "HPEXPIRETIME cart FIELDS 1 a"), "[:4102444800000]");
     let versions = ["string", "cart", "once"].map(|key| version(&dump(client, key)));
     assert_eq!(versions, [10, 12, 14]);
 }

@@ -12,4 +12,5 @@ mod newer_files;
 mod older_encodings;
 mod oplog;
 mod rdb;
+mod rdb_format;
 mod temp_files;

@@ -142,7 +142,8 @@ fn replicas_agree_after_writes_that_meet_expired_members() {
 #[test]
 fn ttls_survive_snapshots_and_payloads() {
     for (identity, magic) in [(&[][..], b"REDIS0017"), (AS_VALKEY, b"VALKEY080")] {
-        let (server, replica) = (start(identity), start(&[]));
+        let server = start(identity);
+        let replica = start(&[identity, &["--rdb-format", "redis11"]].concat());
         let client = &mut server.client();
         client.call(&["EVAL", FILL, "1", "large"]);
         run(client, "SADD small 1; SADDEX small EX 9999 MEMBERS 1 2; HSETEX h EX 999 FIELDS 1 a 1");
@@ -151,10 +152,10 @@ fn ttls_survive_snapshots_and_payloads() {
         assert!(read_file(&server).starts_with(magic));
         replicate(&replica, &server);
         for (key, copy) in [("small", b"a"), ("large", b"b")] {
-            run(client, "CONFIG SET rdb-format redis11");
-            let Reply::Bulk(payload) = client.call(&["DUMP", key]) else { panic!("no payload") };
+            let Reply::Bulk(payload) = replica.client().call(&["DUMP", key]) else {
+                panic!("no payload")
+            };
             assert_eq!((payload[0], payload[payload.len() - 10]), (35, 17));
-            run(client, "CONFIG SET rdb-format auto");
             client.call(&[&b"RESTORE"[..], copy, b"0", &payload]);
         }
         run(client, "WAIT 1 0");
@@ -181,22 +182,10 @@ fn full_server_converts_no_set_for_a_ttl() {
 }
 
 #[test]
-fn older_formats_are_refused_only_while_a_member_has_a_ttl() {
+fn file_has_a_newer_version_only_while_a_member_has_a_ttl() {
     let server = start(&[]);
     let client = &mut server.client();
-    run(client, "SADDEX s EX 9999 MEMBERS 1 a");
-    let Reply::Bulk(payload) = client.call(&["DUMP", "s"]) else { panic!("expected a payload") };
-    for format in ["redis10", "redis12", "redis14", "valkey80"] {
-        run(client, &format!("CONFIG SET rdb-format {format}"));
-        assert!(call(client, "SAVE").starts_with("-ERR"), "{format}");
-        let reply = client.call(&[&b"RESTORE"[..], b"t", b"0", &payload]).to_string();
-        assert!(reply.ends_with("need rdb-format auto"), "{format}: {reply}");
-        for line in ["SADDEX t EX 9 MEMBERS 1 a", "SEXPIRE s 9 MEMBERS 1 a"] {
-            assert!(call(client, line).ends_with("need rdb-format auto"), "{format}");
-        }
-    }
-    assert!(server.log().contains("set member expiration"));
-    run(client, "CONFIG SET rdb-format auto; SAVE; SPERSIST s MEMBERS 1 a; SAVE");
+    run(client, "SADDEX s EX 9999 MEMBERS 1 a; SAVE; SPERSIST s MEMBERS 1 a; SAVE");
     assert!(read_file(&server).starts_with(b"REDIS0011"));
 }
 

@@ -269,6 +269,11 @@ impl<'a> Keyspace<'a> {
         self.is_slot_latched(key.slot)
     }
 
+    /// Returns `true` under the global barrier.
+    pub fn holds_all(&self) -> bool {
+        self.held.holds_all()
+    }
+
     pub fn is_slot_latched(&self, slot: u16) -> bool {
         self.held.contains(self.store.shards.of_slot(slot))
     }

@@ -137,17 +137,28 @@ impl Db {
         self.indexes.field_expiries.len()
     }
 
-    /// Returns `true` if a value of this type has an element with a TTL. Unlike the count, this
-    /// ignores stale index entries.
-    pub fn has_element_ttls(&self, kind: ObjType) -> bool {
-        self.indexes.field_expiries.0.iter().any(|indexed| {
-            let entry = self.find(&Key::new(indexed.name()));
-            entry.is_some_and(|entry| entry.kind() == kind && entry.min_field_expiry_ms().is_some())
+    /// Returns a key of this type that has an element with a TTL. Unlike the count, this ignores
+    /// stale index entries.
+    fn find_element_ttl(&self, kind: ObjType) -> Option<Vec<u8>> {
+        self.indexes.field_expiries.0.iter().find_map(|indexed| {
+            let entry = self.find(&Key::new(indexed.name()))?;
+            let has_ttl = entry.kind() == kind && entry.min_field_expiry_ms().is_some();
+            has_ttl.then(|| entry.key_bytes().to_vec())
         })
     }
 }
 
 impl Keyspace<'_> {
+    /// Returns the database and the name of a key of this type that has an element with a TTL. The
+    /// caller holds all shards.
+    pub fn find_element_ttl(&self, kind: ObjType) -> Option<(u16, Vec<u8>)> {
+        if kind == ObjType::Set && !may_have_member_ttls() {
+            return None;
+        }
+        let mut dbs = (0..self.store.shards.count()).flat_map(|it| self.shard(it).dbs().iter());
+        dbs.find_map(|(number, db)| Some((number, db.find_element_ttl(kind)?)))
+    }
+
     /// Records that a field of the hash at `key` expires at `at`.
     pub fn record_field_expiry(&mut self, key: &Key<'_>, at: u64) {
         let db = self.db;
