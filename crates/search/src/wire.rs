@@ -10,7 +10,7 @@ use crate::Error;
 use crate::error::invalid;
 
 /// Postcard is positional, so any change to an encoded type needs a new version.
-const VERSION: u8 = 1;
+pub const VERSION: u8 = 1;
 
 /// The deepest nesting of a recursive type. The profile of the deepest query fits.
 const DEPTH_MAX: usize = 400;

@@ -26,7 +26,7 @@ macro_rules! extensions {
         }
 
         impl $name {
-            const ALL: &[Self] = &[$(Self::$item),*];
+            pub const ALL: &[Self] = &[$(Self::$item),*];
 
             pub const fn tag(self) -> &'static str {
                 match self {
@@ -95,11 +95,16 @@ extensions! {
 }
 
 /// An aux field that gives the next key the flag `NO-EVICT`. The parser adds it to that key.
-pub(crate) const NO_EVICT_TAG: &str = "tsubame-no-evict.1!";
+pub const NO_EVICT_TAG: &str = "tsubame-no-evict.1!";
 
 /// An aux field with the operands of Valkey's opcode for a slot import, in a file of Redis. The
 /// parser returns the same item for both.
-pub(crate) const SLOT_IMPORT_TAG: &str = "tsubame-slot-import.1!";
+pub const SLOT_IMPORT_TAG: &str = "tsubame-slot-import.1!";
+
+/// The command that logs the search definitions of a cluster. The first byte of its first argument
+/// is a version, which has the same effect as that of a required tag.
+pub const MERGE_COMMAND: &str = "FT._MERGE";
+pub const MERGE_VERSION: u8 = 1;
 
 /// The input has a required extension that this version does not know.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -139,6 +144,14 @@ pub fn unknown_tag(setting: SendUnknownExtension) -> Option<&'static str> {
         SendUnknownExtension::No => None,
         SendUnknownExtension::Optional => Some("tsubame-test.1?"),
         SendUnknownExtension::Required => Some("tsubame-test.1!"),
+    }
+}
+
+/// Checks the first argument of [`MERGE_COMMAND`], which may be empty.
+pub(crate) fn check_merge_version(entries: &[u8]) -> Result<(), UnknownExtension> {
+    match entries.first() {
+        None | Some(&MERGE_VERSION) => Ok(()),
+        Some(version) => Err(UnknownExtension { tag: format!("{MERGE_COMMAND}.{version}") }),
     }
 }
 

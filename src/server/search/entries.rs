@@ -12,6 +12,7 @@ use tsubame_base::CompactSort;
 use tsubame_base::protocol::OwnedArgs;
 use tsubame_cluster::{NodeId, SlotSet};
 use tsubame_search::{Name, wire};
+use tsubame_storage::extension;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::catalog::{alias_statement, dictionary_statement, with_words};
@@ -19,7 +20,10 @@ use super::flushes::Flushes;
 use super::{Catalog, CatalogError, Index};
 
 /// The command that applies entries, on other primaries, on replicas and from an AOF.
-pub const MERGE_COMMAND: &str = "FT._MERGE";
+pub const MERGE_COMMAND: &str = extension::MERGE_COMMAND;
+
+// The readers of the log must accept what this server writes.
+const _: () = assert!(wire::VERSION == extension::MERGE_VERSION);
 
 /// The first byte of the key of an entry. Indexes and aliases share their names.
 const INDEX: u8 = b'i';

@@ -17,6 +17,7 @@ use crate::strong::Cluster;
 use crate::support::{
     Client, Reply, Server, allow_protocol_errors, encode, redis, valkey, wait_until,
 };
+use crate::tools::cluster::{addresses, finish, spawn, succeed};
 
 const OPTIONAL: &str = "--send-unknown-extension optional";
 const REQUIRED: &str = "--send-unknown-extension required";
@@ -86,10 +87,10 @@ fn wait_for_logged_extension(server: &Server) {
     });
 }
 
-fn assert_startup_fails(server: &mut Server, options: &str) {
+fn assert_startup_fails(server: &mut Server, options: &str, tag: &str) {
     server.spawn_again(&Vec::from_iter(options.split_whitespace()));
     wait_until("the server exits", || server.has_exited());
-    assert!(server.log().contains(&format!("'tsubame-test.1!' {ERROR}")), "{}", server.log());
+    assert!(server.log().contains(&format!("'{tag}' {ERROR}")), "{}", server.log());
 }
 
 #[test]
@@ -125,6 +126,33 @@ fn rolling_upgrade_of_a_cluster_loses_no_write() {
         let primary = &cluster.nodes[cluster.wait_for_primary(&shard)];
         writer.assert_nothing_is_lost(primary);
         shard.iter().for_each(|node| assert_same_data(&cluster.nodes[*node], primary));
+    }
+}
+
+/// A primary hands over to its replica at shutdown, so even this mode loses nothing.
+#[test]
+#[ignore = "slow"]
+fn rolling_upgrade_of_an_asynchronous_cluster_loses_no_write() {
+    let options = format!("{NODE} --cluster-enabled yes --repl-diskless-sync-delay 0 --threads 2");
+    let mut nodes = [(); 6].map(|()| start(&options));
+    succeed(&format!("create --replicas 1 {}", addresses(&nodes)));
+    // One key of each shard.
+    let writers = ["b", "c", "a"].map(|key| Writer::start(&nodes, key));
+    for (node, added) in (0..6).rev().map(|node| (node, OPTIONAL)).chain([(0, "")]) {
+        nodes[node].restart(&Vec::from_iter(format!("{options} {added}").split_whitespace()));
+        let status = format!("status {}", addresses(&nodes[node..=node]));
+        wait_until("the cluster is healthy", || finish(spawn(&status))["error"].is_null());
+        writers.iter().for_each(Writer::wait_for_writes);
+    }
+    nodes.iter().for_each(wait_for_logged_extension);
+    for writer in writers {
+        let exists = format!("EXISTS {}", writer.key);
+        let primary = nodes.iter().find(|it| call_node(it, &exists) == ":1").expect("an owner");
+        writer.assert_nothing_is_lost(primary);
+        let port = primary.port.to_string();
+        let mut replicas = nodes.iter().filter(|it| info_field(it, "role") == "slave");
+        let replica = replicas.find(|it| info_field(it, "master_port") == port);
+        assert_same_data(replica.expect("each shard has a replica"), primary);
     }
 }
 
@@ -184,6 +212,51 @@ fn replica_halts_before_a_transaction_with_a_required_extension() {
     }
 }
 
+/// Regression test: the replica reconnected, and failed at the same record, again and again.
+#[test]
+fn replica_that_skips_commands_stays_disconnected_at_a_required_extension() {
+    for record in ["PING tsubame-test.1!", "FT._MERGE \u{2}x"] {
+        let (primary, replica) = (start(""), start("--replica-on-unsupported-command skip"));
+        replicaof(&replica, &primary);
+        wait_for(&replica, &primary);
+        run_all(&primary, &format!("DEBUG REPLICATE {record}; SET key value"));
+        wait_for_error(&replica);
+        assert_eq!(info_field(&replica, "replica_promotion_blocker"), "halted");
+        expect_ok(&replica, "CONFIG SET replica-on-unsupported-command resync");
+        wait_until("the replica has a snapshot", || call_node(&replica, "GET key") == "\"value\"");
+        assert_eq!(info_field(&primary, "sync_partial_ok"), "0");
+    }
+}
+
+#[test]
+fn restarted_replica_halts_at_the_same_offset() {
+    for (files, crashes) in [(AOF, true), (AOF, false), ("--save 3600 1", false)] {
+        let primary = start("");
+        let options = format!("{files} --replicaof 127.0.0.1 {}", primary.port);
+        let mut replica = start(&options);
+        wait_for(&replica, &primary);
+        run_all(&primary, "INCR n; WAIT 1 0");
+        if files == AOF {
+            run_all(&primary, "INCRBY n 0; WAITAOF 0 1 0");
+        }
+        run_all(&primary, "MULTI; INCR n; DEBUG REPLICATE PING tsubame-test.1!; EXEC");
+        let halted_offset = |replica: &Server| {
+            let is_halted = || info_field(replica, "replica_promotion_blocker") == "halted";
+            wait_until("the replica halts", is_halted);
+            info_field(replica, "replica_halted_offset")
+        };
+        let offset = halted_offset(&replica);
+        match crashes {
+            true => crash_and_restart(&mut replica, &options),
+            false => replica.restart(&Vec::from_iter(options.split(' '))),
+        }
+        assert_eq!(halted_offset(&replica), offset);
+        assert_eq!(node_text(&replica, "GET n"), "1");
+        let client = &mut primary.client();
+        assert_eq!([run(client, "INCR n"), run(client, "WAIT 1 1")], [":3", ":0"]);
+    }
+}
+
 #[test]
 fn replica_keeps_its_data_if_the_snapshot_has_a_required_extension() {
     let primary = start(REQUIRED);
@@ -207,7 +280,7 @@ fn rdb_file_with_a_required_extension_is_refused() {
     assert_eq!(node_text(&server, "GET key"), "value");
     expect_ok(&server, "SAVE");
     server.kill();
-    assert_startup_fails(&mut server, "");
+    assert_startup_fails(&mut server, "", "tsubame-test.1!");
 }
 
 #[test]
@@ -216,7 +289,13 @@ fn aof_with_a_required_extension_is_refused_and_never_truncated() {
     for args in [&["MULTI"][..], &["PING", "tsubame-test.1!:x"], &["EXEC"]] {
         encode(&mut transaction, args);
     }
-    for tail in [&transaction[..], b"#tsubame-test.1!:x\r\n"] {
+    let mut definitions = Vec::new();
+    encode(&mut definitions, &["FT._MERGE", "\u{2}x"]);
+    for (tail, tag) in [
+        (&transaction[..], "tsubame-test.1!"),
+        (b"#tsubame-test.1!:x\r\n", "tsubame-test.1!"),
+        (&definitions, "FT._MERGE.2"),
+    ] {
         let mut server = start(&format!("{AOF} {OPTIONAL}"));
         expect_ok(&server, "SET key value");
         crash_and_restart(&mut server, AOF);
@@ -225,7 +304,8 @@ fn aof_with_a_required_extension_is_refused_and_never_truncated() {
         let path = server.dir().join("appendonlydir/appendonly.aof.1.incr.aof");
         let bytes = [&fs::read(&path).expect("the file exists"), tail].concat();
         fs::write(&path, &bytes).expect("the file is writable");
-        assert_startup_fails(&mut server, &format!("{AOF} --aof-load-corrupt-tail-max-size 9999"));
+        let options = format!("{AOF} --aof-load-corrupt-tail-max-size 9999");
+        assert_startup_fails(&mut server, &options, tag);
         let check = Command::new(Server::binary()).args(["check-aof", "--fix"]).arg(&path).output();
         let check = check.expect("the tool runs");
         let text = String::from_utf8_lossy(&[check.stdout, check.stderr].concat()).into_owned();

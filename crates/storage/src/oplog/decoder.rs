@@ -13,7 +13,9 @@ use tsubame_base::protocol::{
 use tsubame_base::shard::SLOTS;
 
 use super::Annotation;
-use crate::extension::{LogExtension, UnknownExtension, split_tag};
+use crate::extension::{
+    LogExtension, MERGE_COMMAND, UnknownExtension, check_merge_version, split_tag,
+};
 use crate::feed::Message;
 
 /// The protocol limits for clients do not apply to a log.
@@ -276,6 +278,10 @@ fn classify(args: &Args<'_>, format: LogFormat) -> Result<RecordKind, DecodeErro
         () if is("replconf") => RecordKind::ReplConf { wants_ack: args.is(1, "getack") },
         () if is_migration && is("cluster") && args.len() > 2 && args.is(1, "syncslots") => {
             RecordKind::SyncSlots
+        }
+        () if is(MERGE_COMMAND) => {
+            check_merge_version(args.get(1).unwrap_or_default())?;
+            RecordKind::Command
         }
         () => RecordKind::Command,
     })
