@@ -17,6 +17,8 @@ mod election;
 mod env;
 mod error;
 mod file;
+#[cfg(test)]
+mod fixture_tests;
 mod health;
 mod message;
 mod metadata;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tsubame_cluster::{NodeId, SlotSet};
 
 use crate::clock::ShardClock;
-use crate::message::{Origin, Request};
+use crate::message::Origin;
 use crate::metadata::{Candidate, Change, Member, Metadata, Mode, Update};
 use crate::raft::Observation;
 use crate::term::{Link, Term};
@@ -297,20 +297,6 @@ fn damaged_file_is_rejected() {
     assert_eq!(file::read(path).unwrap(), Some(cluster()));
     env::replace_file(path, &env::read_to_string(path).unwrap().replace("1000", "1001")).unwrap();
     assert!(file::read::<Metadata>(path).is_err());
-}
-
-/// Fails if a recorded request gains a field without a default, which breaks a rolling upgrade.
-#[test]
-fn requests_of_recorded_versions_are_parsed() {
-    let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/formats");
-    let versions = std::fs::read_dir(fixtures).unwrap().map(|entry| entry.unwrap().path());
-    for version in versions.filter(|path| path.is_dir()) {
-        let text = std::fs::read_to_string(version.join("consensus/requests")).unwrap();
-        assert!(text.contains("Heartbeat"));
-        for line in text.lines() {
-            serde_json::from_str::<Request>(line).expect(line);
-        }
-    }
 }
 
 #[test]

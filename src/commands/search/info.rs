@@ -109,7 +109,7 @@ pub(super) fn tag_values(
 
 /// What `FT.INFO` sums over the shards of a cluster.
 #[derive(Serialize, Deserialize)]
-struct Status {
+pub(super) struct Status {
     sizes: Statistics,
     /// From 0 to 1.
     progress: f64,

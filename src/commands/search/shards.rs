@@ -421,3 +421,45 @@ pub(super) fn disjoint_union<'a>(sets: impl Iterator<Item = &'a SlotSet>) -> Opt
     }
     (count == usize::from(all.len())).then_some(all)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::fs;
+
+    use serde::de::DeserializeOwned;
+    use tsubame_search::NodeProfile;
+
+    use super::*;
+
+    fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> T {
+        let value = wire::decode(bytes).unwrap();
+        assert_eq!(wire::encode(&value), bytes);
+        value
+    }
+
+    /// See `tests/data/formats/README.md`.
+    #[test]
+    fn every_command_has_a_recorded_answer_that_decodes() {
+        let mut missing = BTreeSet::from(HANDLERS.map(|it| it.0));
+        let versions = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/formats"));
+        let dirs =
+            versions.unwrap().flat_map(|it| it.unwrap().path().join("search/queries").read_dir());
+        for file in dirs.flatten().map(Result::unwrap) {
+            let name = file.file_name().into_string().unwrap();
+            let Some((_, command)) = name.strip_suffix(".answer").and_then(|it| it.split_once('-'))
+            else {
+                continue;
+            };
+            let answer: Answer = round_trip(&fs::read(file.path()).unwrap());
+            assert!(answer.error.is_none() && !answer.is_outdated, "{name}");
+            match command {
+                "info" => _ = round_trip::<info::Status>(&answer.part),
+                "profile" => _ = round_trip::<Vec<NodeProfile>>(&answer.part),
+                _ => {}
+            }
+            missing.remove(format!("ft.{command}").as_str());
+        }
+        assert!(missing.is_empty(), "add these to scripts/format-fixtures: {missing:?}");
+    }
+}

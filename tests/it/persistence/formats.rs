@@ -7,10 +7,13 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use tsubame_storage::extension::{
+    AofExtension, LogExtension, NO_EVICT_TAG, RdbExtension, SLOT_IMPORT_TAG,
+};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use crate::support::commands::{call, info};
-use crate::support::{Server, wait_until};
+use crate::support::{Reply, Server, wait_until};
 
 #[test]
 fn rdb_files_are_loaded() {
@@ -48,6 +51,73 @@ fn search_indexes_and_feed_records_are_loaded() {
             let entries = call(client, "XRANGE feed - +");
             entries.contains("doc:1") && entries.contains("doc:2")
         });
+    }
+}
+
+#[test]
+fn every_extension_has_a_fixture() {
+    let mut files = Vec::new();
+    let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/formats")];
+    while let Some(path) = paths.pop() {
+        match fs::read(&path) {
+            Ok(bytes) => files.push((path, String::from_utf8_lossy(&bytes).into_owned())),
+            Err(_) => paths.extend(list(&path)),
+        }
+    }
+    let records = LogExtension::ALL.iter().map(|it| (".aof", format!("\n{}:", it.tag())));
+    let annotations = AofExtension::ALL.iter().map(|it| (".aof", format!("#{}:", it.tag())));
+    let fields = RdbExtension::ALL.iter().map(|it| it.tag()).chain([NO_EVICT_TAG, SLOT_IMPORT_TAG]);
+    for (kind, tag) in records.chain(annotations).chain(fields.map(|it| (".rdb", it.to_owned()))) {
+        let mut files = files.iter().filter(|file| file.0.to_string_lossy().contains(kind));
+        assert!(files.any(|file| file.1.contains(&tag)), "no {kind} fixture has {tag:?}");
+    }
+}
+
+#[test]
+fn files_with_a_lost_slot_and_an_import_are_loaded() {
+    for fixture in fixtures("slots") {
+        for uses_aof in ["no", "yes"] {
+            let mut server = stopped_server_with(&fixture);
+            server.start_again(&[
+                "--cluster-enabled",
+                "yes",
+                "--appendonly",
+                uses_aof,
+                "--cluster-require-full-coverage",
+                "no",
+                "--cluster-allow-reads-when-down",
+                "yes",
+            ]);
+            assert_recorded_replies(&server, &fixture);
+            let migrations = call(&mut server.client(), "CLUSTER GETSLOTMIGRATIONS");
+            assert!(migrations.contains(&"1".repeat(40)), "{migrations}");
+        }
+    }
+}
+
+/// The encoding is positional, so an answer of the same version must have the same bytes.
+#[test]
+fn recorded_search_queries_get_the_recorded_answers() {
+    for fixture in fixtures("search") {
+        let server = start_from(&fixture, &["--cluster-enabled", "yes", "--threads", "1"]);
+        let client = &mut server.client();
+        wait_until("the indexes are built", || {
+            ["i", "j", "graph"]
+                .iter()
+                .all(|it| call(client, &format!("FT.SEARCH {it} *")).starts_with('['))
+        });
+        assert_recorded_replies(&server, &fixture);
+        for path in
+            list(&fixture.join("queries")).filter(|it| it.extension() == Some("request".as_ref()))
+        {
+            let name = path.to_string_lossy();
+            client.send_raw(&fs::read(&path).expect("the file exists")).expect("sent");
+            let Ok(Reply::Bulk(answer)) = client.read() else { panic!("{name} has failed") };
+            // These contain times. A unit test decodes their recorded answers.
+            let varies = name.ends_with("info.request") || name.ends_with("profile.request");
+            let recorded = fs::read(path.with_extension("answer")).expect("the file exists");
+            assert!(varies || answer == recorded, "{name} has another answer");
+        }
     }
 }
 
