@@ -9,7 +9,7 @@ use tsubame_consensus::{Consensus, Entries, GroupOptions, Section, SharedConfig}
 use super::join;
 use super::shared_config::users;
 use crate::server::Server;
-use crate::server::command::CommandResult;
+use crate::server::command::{CommandError, CommandResult};
 
 /// The default Sentinel port is the client port plus this, which makes 26379 of 6379.
 const SENTINEL_PORT_OFFSET: i64 = 20_000;
@@ -52,6 +52,17 @@ pub(super) async fn share_users(server: Arc<Server>, consensus: Arc<Consensus>) 
             tracing::warn!("Could not share the users with the group, will retry: {error}");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
+    }
+}
+
+/// Precedes the sharing of anything else, which would end the attempts of [`share_users`].
+pub async fn share_users_first(server: &Arc<Server>, consensus: &Arc<Consensus>) -> CommandResult {
+    if !server.is_group() || consensus.shared_config().has_been_used() {
+        Ok(())
+    } else if consensus.active_term().is_none() {
+        Err(CommandError::err("The group has not shared its users yet. Try again on its primary."))
+    } else {
+        try_to_share_users(server, consensus).await
     }
 }
 

@@ -11,6 +11,7 @@ use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, PendingReply,
     Run, SharedRequest,
 };
+use crate::node::group::share_users_first;
 use crate::node::shared_config::{functions, settings, users};
 
 pub(super) static CLUSTER_SHARE: CommandSpec = CommandSpec {
@@ -96,6 +97,9 @@ fn parse(args: &Args<'_>) -> Result<(Section, Vec<&'static str>), CommandError> 
 
 /// Leaves values that are already shared as they are, because those of this node may be older.
 async fn share(Operation { request, consensus, section, directives }: Operation) -> CommandResult {
+    if section != Section::Users {
+        share_users_first(&request.server, &consensus).await?;
+    }
     consensus.prepare_to_share(section).await?;
     let edit = move |base: &SharedConfig, entries: &mut Option<Entries>| {
         request.authorize(base)?;

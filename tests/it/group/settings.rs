@@ -1,7 +1,7 @@
 //! The settings that a failover must not undo.
 
 use super::Group;
-use crate::support::wait_until;
+use crate::support::{Server, wait_until};
 use crate::tools::cluster::{address, fail, succeed};
 
 const SETTINGS: [(&str, &str); 2] = [("database-limits", "0 evict none"), ("change-feed", "log")];
@@ -42,4 +42,27 @@ fn only_the_tool_refuses_a_failover_to_a_member_without_the_protection() {
     group.wait_until_in_sync();
     group.restart_with(1, "");
     group.wait_for_primary(&[0, 2]);
+}
+
+/// Regression test: a group never shared its users if a setting had been shared before them.
+#[test]
+fn setting_is_shared_only_after_the_users() {
+    // Different users keep the primary from sharing its own.
+    let nodes = [0, 1, 2].map(|number| {
+        let node = Server::start(&[]);
+        let users = format!("user u{number} off\n");
+        std::fs::write(node.dir().join("users.acl"), users).expect("the directory exists");
+        node
+    });
+    let group = Group::convert(nodes.into(), "--aclfile users.acl");
+    let primary = group.wait_for_primary(&[0, 1, 2]);
+    let share = || group.call(primary, "CLUSTER SHARE CONFIG change-feed");
+    wait_until("the cause is reported", || {
+        let reply = share();
+        assert_ne!(reply, "+OK");
+        reply.contains("Sharing would remove")
+    });
+    (0..3).for_each(|node| _ = group.call(node, "ACL DELUSER u0 u1 u2"));
+    wait_until("the setting is shared", || share() == "+OK");
+    assert_eq!(group.info(primary, "shared_users"), "1");
 }
