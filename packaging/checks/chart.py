@@ -38,6 +38,8 @@ ALERTS = {
         {"redis_memory_used_bytes": "95x20", "redis_memory_max_bytes": "100x20", "redis_mem_not_counted_for_eviction_bytes": values}
         for values in ("0x20", "10x20")),
     "TsubameDatabaseFull": tuple({'tsubame_db_rejected_commands_total,db="db1"': values} for values in ("0+1x20", "9x20")),
+    "TsubameFeedStalled": ({"tsubame_feed_failing": "1x20"}, {"tsubame_feed_failing": "0x20"}),
+    "TsubameFeedLoss": tuple({"tsubame_feed_gaps_total": values} for values in ("0x9 1x10", "9x20")),
     "TsubamePersistenceFailing": ({"redis_aof_last_write_status": "0x20", "redis_rdb_last_bgsave_status": "1x20"},
                                   {"redis_aof_last_write_status": "1x20", "redis_rdb_last_bgsave_status": "1x20"}),
     "TsubameConnectionsRejected": ({"redis_rejected_connections_total": "0+1x20"}, {"redis_rejected_connections_total": "9x20"}),

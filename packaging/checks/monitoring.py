@@ -116,7 +116,7 @@ def check_prometheus(server: Path, work: Path) -> None:
             for job, ports in jobs.items()],
     }))
     (work / "backup").mkdir()
-    standalone = ("--threads 1 --admin-port 9121 --maxmemory 256mb --tiered-storage-path tier"
+    standalone = ("--threads 1 --admin-port 9121 --change-feed feed --maxmemory 256mb --tiered-storage-path tier"
                   f" --tiered-storage-size 256mb --backup-url file://{work}/backup")
     prometheus = ("--config.file=prometheus.yml --storage.tsdb.path=data --log.level=error"
                   " --web.listen-address=127.0.0.1:9090")

@@ -93,6 +93,21 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The database {{ $labels.db }} of {{ $labels.instance }} has refused writes at its quota.
+      - alert: TsubameFeedStalled
+        expr: tsubame_feed_failing{job=~"tsubame.*"} == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The change feed {{ $labels.stream }} of {{ $labels.instance }} is not being delivered, or is full. See INFO feeds.
+      - alert: TsubameFeedLoss
+        expr: >-
+          increase(tsubame_feed_gaps_total{job=~"tsubame.*"}[15m]) > 0
+          or increase(tsubame_feed_dropped_records_total{job=~"tsubame.*"}[15m]) > 0
+          or increase(tsubame_feed_trimmed_unread_entries_total{job=~"tsubame.*"}[15m]) > 0
+          or increase(tsubame_feed_trimmed_pending_entries_total{job=~"tsubame.*"}[15m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The change feed {{ $labels.stream }} of {{ $labels.instance }} has lost entries. See INFO feeds.
       - alert: TsubamePersistenceFailing
         expr: >-
           redis_rdb_last_bgsave_status{job=~"tsubame.*"} == 0

@@ -8,7 +8,7 @@ use super::consistency::{self, NodeState};
 use super::plan::has_slots;
 use super::{shared_config, zones};
 use crate::common::topology::{Cluster, Member, unassigned_slots};
-use crate::common::{Info, Result};
+use crate::common::{FeedStats, Info, Result};
 
 /// A file system with less space than this counts as full.
 const AVAILABLE_BYTES_MIN: u64 = 1 << 20;
@@ -356,13 +356,7 @@ impl Diagnosis<'_> {
         let mut first = None;
         for (member, _) in self.states {
             let address = &member.address;
-            for (stream, error) in member.info.feeds() {
-                if let Some(error) = error {
-                    let cause =
-                        format!("{address} cannot deliver the change feed {stream}: {error}");
-                    self.add(cause, "Correct that before the node has to drop changes");
-                }
-            }
+            member.info.feeds().for_each(|feed| self.check_feed(member, &feed));
             let own = match (&member.node, member.info.feeds().next()) {
                 (Ok(node), Some(_)) => node.config("change-feed").await.ok(),
                 _ => Some(String::new()),
@@ -375,6 +369,37 @@ impl Diagnosis<'_> {
                     "Give all nodes the same change-feed, or share that setting",
                 );
             }
+        }
+    }
+
+    fn check_feed(&mut self, member: &Member, feed: &FeedStats<'_>) {
+        let (address, FeedStats { stream, status, error, losses }) = (&member.address, feed);
+        match *status {
+            "failing" => self.add(
+                format!("{address} cannot deliver the change feed {stream}: {error}"),
+                "Correct that before the node has to drop changes",
+            ),
+            // A replica only has a copy of the records of its primary.
+            "stalled" if member.primary.is_none() => self.add(
+                format!("the change feed {stream} is stalled on {address}"),
+                "If this lasts, check that this node and that of the stream accept writes",
+            ),
+            "full" => self.add(
+                format!("the change feed {stream} is full of unacknowledged entries on {address}"),
+                "Start or add consumers, or delete unused groups. XINFO GROUPS shows their lag",
+            ),
+            _ => {}
+        }
+        let losses = losses.iter().filter(|(_, count)| *count > 0);
+        let losses = Vec::from_iter(losses.map(|(name, count)| format!("{name}={count}")));
+        if !losses.is_empty() {
+            self.add(
+                format!(
+                    "the change feed {stream} has lost entries on {address} ({})",
+                    losses.join(", ")
+                ),
+                "Check that the consumers have handled the gap, then run CONFIG RESETSTAT there",
+            );
         }
     }
 

@@ -243,6 +243,16 @@ pub(crate) struct DatabaseStats {
     pub(crate) evicted_keys: u64,
 }
 
+/// A line of `INFO feeds`.
+pub(crate) struct FeedStats<'a> {
+    pub(crate) stream: &'a str,
+    pub(crate) status: &'a str,
+    /// Why the status is `failing`.
+    pub(crate) error: &'a str,
+    /// The name and the value of each counter of what consumers have missed.
+    pub(crate) losses: [(&'static str, u64); 4],
+}
+
 impl Info {
     pub(crate) fn parse(text: &str) -> Self {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
@@ -295,11 +305,15 @@ impl Info {
         Vec::from_iter(self.database_stats().into_keys().filter_map(rule)).join(", ")
     }
 
-    /// Returns the stream of each line of `INFO feeds`, and why its delivery fails, if it does.
-    pub(crate) fn feeds(&self) -> impl Iterator<Item = (&str, Option<&String>)> {
+    /// Returns the lines of `INFO feeds`.
+    pub(crate) fn feeds(&self) -> impl Iterator<Item = FeedStats<'_>> {
         (0..).map_while(|number| {
-            let stream = self.text_part(&format!("feed_{number}"), "stream");
-            (!stream.is_empty()).then(|| (stream, self.0.get(&format!("feed_{number}_error"))))
+            let name = format!("feed_{number}");
+            let [stream, status] = ["stream", "status"].map(|part| self.text_part(&name, part));
+            let losses = ["dropped", "trimmed_unread", "trimmed_pending", "gaps"]
+                .map(|part| (part, self.part(&name, part)));
+            let error = self.text(&format!("{name}_error"));
+            (!stream.is_empty()).then_some(FeedStats { stream, status, error, losses })
         })
     }
 

@@ -132,6 +132,21 @@ spec:
           labels: { severity: critical }
           annotations:
             summary: The database {{ "{{ $labels.db }}" }} of {{ $pod }} has refused writes at its quota.
+        - alert: TsubameFeedStalled
+          expr: tsubame_feed_failing{{ $nodes }} == 1
+          for: 1m
+          labels: { severity: warning }
+          annotations:
+            summary: The change feed {{ "{{ $labels.stream }}" }} of {{ $pod }} is not being delivered, or is full. See INFO feeds.
+        - alert: TsubameFeedLoss
+          expr: >-
+            increase(tsubame_feed_gaps_total{{ $nodes }}[15m]) > 0
+            or increase(tsubame_feed_dropped_records_total{{ $nodes }}[15m]) > 0
+            or increase(tsubame_feed_trimmed_unread_entries_total{{ $nodes }}[15m]) > 0
+            or increase(tsubame_feed_trimmed_pending_entries_total{{ $nodes }}[15m]) > 0
+          labels: { severity: critical }
+          annotations:
+            summary: The change feed {{ "{{ $labels.stream }}" }} of {{ $pod }} has lost entries. See INFO feeds.
         - alert: TsubamePersistenceFailing
           expr: redis_rdb_last_bgsave_status{{ $nodes }} == 0 or redis_aof_last_write_status{{ $nodes }} == 0
           for: 1m
