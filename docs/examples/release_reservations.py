@@ -52,7 +52,7 @@ def main(url: str = "redis://127.0.0.1:6379") -> None:
             print(f"Reconnecting: {error}", file=sys.stderr)
             time.sleep(1)
         except redis.ResponseError as error:
-            # The group is missing at the first start, and after a flush.
+            # The group is missing at the first start, and if the stream was deleted.
             if not str(error).startswith(("NOGROUP", "UNBLOCKED")):
                 raise
             server.xgroup_create(STREAM, GROUP, id="0", mkstream=True)

@@ -1,7 +1,7 @@
 //! The task that empties the outboxes, and its part of the cron.
 
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::{Action, Batch, StreamName};
+use tsubame_storage::feed::{Action, BatchEnd, StreamName};
 use tsubame_storage::keyspace::{Key, key_slot};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
@@ -69,7 +69,12 @@ pub fn cron(executor: &mut Executor) {
     for feed in feeds.iter().filter(|feed| feed.db < server.engine.store.databases()) {
         let key = Key::new(feed.stream.as_bytes());
         if executor.spin_latch(key.slot) {
-            let may_write = matches!(route(executor, key.bytes), Route::Local);
+            let route = route(executor, key.bytes);
+            if let Route::Later = route {
+                // The stream can change in any way, as in a load, before this server writes again.
+                outboxes.with(feed.db, key.bytes, |outbox| outbox.expiry.reset());
+            }
+            let may_write = matches!(route, Route::Local);
             feed_stream::inspect(&server, &mut executor.keyspace(feed.db), &key, may_write);
             executor.effects.log.end_transaction();
         }
@@ -130,17 +135,17 @@ pub(super) fn owner_address(server: &Server, slot: u16) -> Option<(String, u16)>
     map.address_of(map.owner(slot)?, server.config.tls_replication.get())
 }
 
-/// Logs that a batch has been delivered. The removal takes effect at the commit.
-pub(super) fn remove(executor: &mut Executor, stream: &StreamName, batch: &Batch) {
-    let (removal, error) = executor
+/// Logs that the records before `end` have been delivered. The removal takes effect at the commit.
+pub(super) fn remove(executor: &mut Executor, stream: &StreamName, end: BatchEnd) {
+    let (last_id, error) = executor
         .store()
         .outboxes
-        .with(stream.db, &stream.key, |outbox| (outbox.removal(batch), outbox.error.take()));
+        .with(stream.db, &stream.key, |outbox| (outbox.last_id_before(end), outbox.error.take()));
     if error.is_some() {
         tracing::info!("The change feed {stream} is being delivered again");
     }
-    if let Some(removal) = removal {
-        executor.effects.log.push_feed_message(stream.message(removal));
+    if let Some(last_id) = last_id {
+        executor.effects.log.push_feed_message(stream.message(Action::Remove(&last_id)));
     }
 }
 
@@ -183,7 +188,7 @@ fn append_batch(executor: &mut Executor, stream: &StreamName, key: &Key<'_>) -> 
     let server = executor.server.clone();
     // The entries follow their changes in the same log, so those need not be durable yet.
     let batch =
-        server.engine.store.outboxes.with(stream.db, key.bytes, |it| it.next_batch(u64::MAX));
+        server.engine.store.outboxes.with(stream.db, key.bytes, |it| it.next_batch(None, u64::MAX));
     let Some(batch) = batch.filter(|batch| !batch.is_probe()) else { return Ok(()) };
     let ks = &mut executor.keyspace(stream.db);
     // Only a stream that has been idle can need a read.
@@ -194,6 +199,6 @@ fn append_batch(executor: &mut Executor, stream: &StreamName, key: &Key<'_>) -> 
         server.config.feed_stream_limits(stream.db, key.bytes).unwrap_or(StreamLimits::NONE);
     let loader = &mut NodeLoader::unlimited(ReadMode::OnWorker);
     feed_stream::append(&server, ks, key, batch.records(), limits, loader)?;
-    remove(executor, stream, &batch);
+    remove(executor, stream, batch.end);
     Ok(())
 }

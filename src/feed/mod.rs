@@ -4,9 +4,10 @@
 //! `docs/internals/change-feeds.md`. This module does not know what a record says.
 
 mod delivery;
-mod reply;
+mod protocol;
 mod sender;
+mod unconfirmed;
 
 pub use delivery::{cron, delivery_task};
-pub use reply::AppendReply;
-pub use sender::{APPEND_COMMAND, POLL_ARGUMENT};
+pub use protocol::{AppendReply, AppendRequest};
+pub use sender::APPEND_COMMAND;

@@ -1,18 +1,20 @@
-//! Sends the records of an outbox to the node that has the stream, one batch at a time.
+//! Sends the records of an outbox to the node that has the stream, one batch at a time. The next
+//! batch does not wait for the replicas of that node, but the removal of the records does.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tsubame_base::protocol::OwnedArgs;
 use tsubame_base::shard::ShardSet;
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::{Action, Batch, Outbox, Record, StreamName};
+use tsubame_storage::feed::{Action, Batch, BatchEnd, Outbox, Position, StreamName};
 use tsubame_storage::keyspace::key_slot;
 
 use super::delivery::{Route, owner_address, postpone, remove, route};
-use super::reply::AppendReply;
+use super::protocol::{AppendReply, AppendRequest};
+use super::unconfirmed::Unconfirmed;
 use crate::dispatch::{Executor, on_worker};
-use crate::migration::{Migration, ask_and_poll};
+use crate::migration::{Migration, ask_in_database};
 use crate::persistence::reply_release_offset;
 use crate::server::Server;
 use crate::server::command::{CommandError, Stop};
@@ -20,21 +22,28 @@ use crate::server::command::{CommandError, Stop};
 /// The internal command `XADD-RECORDS key maxlen maxbytes records`.
 pub const APPEND_COMMAND: &str = "xadd-records";
 
-/// In place of the records, this asks whether the replicas have caught up with the previous command
-/// of the connection.
-pub const POLL_ARGUMENT: &[u8] = b"poll";
-
 /// How often a sender checks whether changes have become durable, or a pause has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Polls for a confirmation start at that interval, and slow down to this one.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(20);
 
 /// How often it checks whether a node that has not replied has been replaced.
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 enum Step {
-    Send(Batch, (String, u16)),
-    /// Holds the batch that has been delivered, if it is not removed yet.
-    Wait(Option<(Batch, AppendReply)>),
+    /// Without a batch, the request is a poll.
+    Send(Option<Batch>, (String, u16)),
+    Wait,
     End,
+}
+
+/// What a sender passes from one step to the next.
+#[derive(Default)]
+struct Progress {
+    unconfirmed: Unconfirmed,
+    /// The reply to the last batch or poll, until a worker has processed it.
+    reply: Option<(Option<BatchEnd>, AppendReply)>,
 }
 
 /// Starts a sender, which runs until the outbox is empty or a delivery fails.
@@ -46,48 +55,63 @@ pub(super) fn start(server: &Arc<Server>, stream: &StreamName) {
 }
 
 async fn run(server: Arc<Server>, stream: StreamName) {
-    let mut delivered = None;
+    let (mut progress, mut last_batch_at) = (Progress::default(), Instant::now());
     loop {
         let name = stream.clone();
-        let step = on_worker(&server, move |executor| next_step(executor, &name, &mut delivered));
-        delivered = match step.await {
-            Some(Step::Send(batch, address)) => {
-                let result = tokio::select! {
-                    biased;
-                    result = send(&server, &stream, &batch, address.clone()) => Some(result),
-                    () = owner_change(&server, &stream, &address) => None,
-                };
-                match result.transpose() {
-                    Ok(reply) => reply.map(|reply| (batch, reply)),
-                    Err(error) => return postpone(&server, &stream, Some(error.to_string())),
-                }
-            }
-            Some(Step::Wait(delivered)) => {
+        let result = on_worker(&server, move |executor| {
+            let step = next_step(executor, &name, &mut progress)?;
+            Ok((step, std::mem::take(&mut progress)))
+        });
+        let Some((step, returned)) = result.await else { return };
+        progress = returned;
+        let (batch, address) = match step {
+            Step::Send(batch, address) => (batch, address),
+            Step::Wait => {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                delivered
+                continue;
             }
-            Some(Step::End) | None => return,
+            Step::End => return,
         };
+        match batch {
+            Some(_) => last_batch_at = Instant::now(),
+            None => {
+                let interval =
+                    (last_batch_at.elapsed() / 8).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX);
+                tokio::time::sleep(interval).await;
+            }
+        }
+        let request = AppendRequest {
+            term: progress.unconfirmed.last().map(|(_, position)| position.term),
+            records: batch.iter().flat_map(Batch::records).collect(),
+        };
+        tokio::select! {
+            biased;
+            result = send(&server, &stream, &request, address.clone()) => match result {
+                Ok(reply) => progress.reply = Some((batch.as_ref().map(|it| it.end), reply)),
+                Err(error) => return postpone(&server, &stream, Some(error.to_string())),
+            },
+            () = owner_change(&server, &stream, &address) => progress = Progress::default(),
+        }
     }
 }
 
-/// Removes the batch that has been `delivered`, and takes the next one. This runs on a worker, where
-/// the role of the server cannot change.
+/// Processes the last reply, and takes the next batch. This runs on a worker, where the role of the
+/// server cannot change.
 fn next_step(
     executor: &mut Executor,
     stream: &StreamName,
-    delivered: &mut Option<(Batch, AppendReply)>,
+    progress: &mut Progress,
 ) -> Result<Step, Stop> {
     let server = executor.server.clone();
     let route = route(executor, &stream.key);
-    if let Some((batch, reply)) = delivered.as_ref().filter(|_| !server.replication.is_replica()) {
+    if let Some((batch, reply)) = progress.reply.filter(|_| !server.replication.is_replica()) {
         if let Route::Later = route {
-            return Ok(Step::Wait(delivered.take()));
+            return Ok(Step::Wait);
         }
         executor.with_shards(&ShardSet::EMPTY, |executor| {
-            remove(executor, stream, batch);
-            renew_receipt(executor, stream, batch, reply);
+            process_reply(executor, stream, &mut progress.unconfirmed, batch, &reply);
         })?;
+        progress.reply = None;
     }
     let Route::Remote(host, port) = route else {
         let error =
@@ -98,34 +122,60 @@ fn next_step(
     // Without a log, offsets mean nothing.
     let offset =
         if server.engine.oplog.is_enabled() { reply_release_offset(&server) } else { u64::MAX };
+    let sent = progress.unconfirmed.last().map(|(end, _)| end);
     Ok(server.engine.store.outboxes.with(stream.db, &stream.key, |outbox| {
-        let batch = outbox.next_batch(offset);
-        outbox.has_sender = batch.is_some() || !outbox.is_empty();
-        match batch {
-            Some(batch) => Step::Send(batch, (host, port)),
-            None if outbox.has_sender => Step::Wait(None),
-            None => Step::End,
+        let batch = outbox.next_batch(sent, offset);
+        let has_request = batch.is_some() || sent.is_some();
+        outbox.has_sender = has_request || !outbox.is_empty();
+        match has_request {
+            true => Step::Send(batch, (host, port)),
+            false if outbox.has_sender => Step::Wait,
+            false => Step::End,
         }
     }))
 }
 
-/// Logs the position that the stream has reached. Reports a gap if it has fallen behind the last one.
-fn renew_receipt(executor: &mut Executor, stream: &StreamName, batch: &Batch, reply: &AppendReply) {
-    let (old, has_records) =
-        executor.store().outboxes.with(stream.db, &stream.key, |it| (it.receipt, !it.is_empty()));
-    // The probe may not have waited for the replicas. The next batch takes its place.
-    if batch.is_probe() && has_records {
-        return;
-    }
-    if old.is_some_and(|old| old.was_lost_before(reply.term_start)) {
+/// Reports a gap if the stream has fallen behind the last receipt. Logs the removal of the
+/// confirmed records, and the position that the stream has reached with them.
+fn process_reply(
+    executor: &mut Executor,
+    stream: &StreamName,
+    unconfirmed: &mut Unconfirmed,
+    batch: Option<BatchEnd>,
+    reply: &AppendReply,
+) {
+    let sent_before = unconfirmed.last();
+    let mut confirmed = unconfirmed.record(batch, reply);
+    let old = executor.store().outboxes.with(stream.db, &stream.key, |outbox| {
+        let sent_len = |outbox: &Outbox, sent: Option<(BatchEnd, Position)>| {
+            sent.map_or(0, |(end, _)| outbox.len_before(end))
+        };
+        let len = sent_len(outbox, unconfirmed.last());
+        // Consumers have these records, so waiting for the replicas is no stall.
+        if len > sent_len(outbox, sent_before) || len == outbox.len() {
+            outbox.record_progress();
+        }
+        // Waiting for a slow replica must not end in dropped changes.
+        if outbox.is_filling_up() {
+            confirmed = std::mem::take(unconfirmed).last().or(confirmed);
+        }
+        outbox.receipt
+    });
+    let is_lost = old.is_some_and(|old| old.was_lost_before(reply.term_start));
+    if is_lost {
         tracing::warn!(
             "The change feed {stream} has a gap: the node of its stream has lost entries in a \
              failover or a restart"
         );
         executor.keyspace(0).capture_gap(stream, "lost");
     }
-    if old != Some(reply.end) {
-        executor.effects.log.push_feed_message(stream.message(Action::Receipt(reply.end)));
+    if let Some((end, _)) = confirmed {
+        remove(executor, stream, end);
+    }
+    // Any receipt of the new term keeps the loss from being reported again.
+    let new = confirmed.map(|(_, position)| position).or(is_lost.then_some(reply.term_start));
+    if let Some(new) = new.filter(|new| old != Some(*new)) {
+        executor.effects.log.push_feed_message(stream.message(Action::Receipt(new)));
     }
 }
 
@@ -142,24 +192,15 @@ async fn owner_change(server: &Server, stream: &StreamName, address: &(String, u
 async fn send(
     server: &Server,
     stream: &StreamName,
-    batch: &Batch,
+    request: &AppendRequest<'_>,
     address: (String, u16),
 ) -> Result<AppendReply, CommandError> {
     let limits = server.config.feed_stream_limits(stream.db, &stream.key);
     let limits = limits.unwrap_or(StreamLimits::NONE);
     let [len, bytes] = [limits.len, limits.bytes].map(|limit| limit.to_string());
-    let [command, poll] =
-        [Record::write_list(batch.records()), POLL_ARGUMENT.to_vec()].map(|records| {
-            let name = APPEND_COMMAND.as_bytes();
-            OwnedArgs::from_slices([name, &stream.key, len.as_bytes(), bytes.as_bytes(), &records])
-        });
-    // Waiting for a slow replica of that node must not end in dropped changes. A probe delays none.
-    let (name, is_probe) = (stream.clone(), batch.is_probe());
-    let must_stop = move |it: &mut Outbox| it.is_filling_up() || is_probe && !it.is_empty();
-    let is_done = move |server: &Server, reply: &[u8]| {
-        AppendReply::parse(reply).is_none_or(|reply| reply.is_replicated)
-            || server.engine.store.outboxes.with(name.db, &name.key, must_stop)
-    };
-    let reply = ask_and_poll(server, address, stream.db, &command, (&poll, Box::new(is_done)));
-    AppendReply::parse(&reply.await?).ok_or(CommandError::err("its node has sent an invalid reply"))
+    let (name, records) = (APPEND_COMMAND.as_bytes(), request.to_bytes());
+    let command =
+        OwnedArgs::from_slices([name, &stream.key, len.as_bytes(), bytes.as_bytes(), &records]);
+    let reply = ask_in_database(server, address, stream.db, &command).await?;
+    AppendReply::parse(&reply).ok_or(CommandError::err("its node has sent an invalid reply"))
 }

@@ -28,7 +28,7 @@ use tsubame_transport::peer::{Credentials, PeerConnection};
 use tsubame_types::Limits;
 
 use self::connection::{BatchReplies, MigrateConnection, TransferError};
-pub use self::primaries::{ask_and_poll, ask_node, ask_other_primaries, query_other_primaries};
+pub use self::primaries::{ask_in_database, ask_node, ask_other_primaries, query_other_primaries};
 use crate::dispatch::{MigrateResult, finish_migrate};
 use crate::server::Server;
 use crate::server::command::{CommandError, CommandResult, Completion};

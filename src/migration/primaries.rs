@@ -20,9 +20,6 @@ use crate::replication::{connect, primary_credentials};
 use crate::server::Server;
 use crate::server::command::CommandError;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(20);
-
 type Answers = Result<Vec<Vec<u8>>, CommandError>;
 
 /// Sends `command` to every other node that owns slots. Each must reply with a bulk string.
@@ -108,28 +105,19 @@ pub(super) async fn ask_primary(
     ask(server, target, &request).await
 }
 
-/// Sends a command that can be repeated safely to one node. Then sends `poll` on the same connection,
-/// at growing intervals, until `is_done` accepts a reply. Returns the reply to the command.
-pub async fn ask_and_poll(
+/// Sends a command that can be repeated safely to a database of one node, which must reply with a
+/// bulk string.
+pub async fn ask_in_database(
     server: &Server,
     (host, port): (String, u16),
     db: u16,
     command: &OwnedArgs,
-    (poll, is_done): (&OwnedArgs, IsDone),
 ) -> Result<Vec<u8>, CommandError> {
-    let mut bytes = Vec::new();
-    write_command(&mut bytes, poll.view().iter());
-    let request =
-        Request { poll: Some((bytes, is_done)), ..Request::new(server, db, &command.view()) };
-    ask(server, &MigrateTarget { host, port }, &request).await
+    ask(server, &MigrateTarget { host, port }, &Request::new(server, db, &command.view())).await
 }
-
-type IsDone = Box<dyn Fn(&Server, &[u8]) -> bool + Send + Sync>;
 
 struct Request {
     bytes: Vec<u8>,
-    /// The encoded command that follows until the function accepts a reply.
-    poll: Option<(Vec<u8>, IsDone)>,
     /// The number of commands that precede the query.
     preamble_count: usize,
     /// The limit for the reply.
@@ -139,7 +127,7 @@ struct Request {
 impl Request {
     fn new(server: &Server, db: u16, command: &Args<'_>) -> Self {
         let time_limit = Duration::from_millis(server.config.node_timeout_ms());
-        let mut request = Request { bytes: Vec::new(), poll: None, preamble_count: 1, time_limit };
+        let mut request = Request { bytes: Vec::new(), preamble_count: 1, time_limit };
         if let Some(credentials) = primary_credentials(server) {
             credentials.write_auth(&mut request.bytes);
             request.preamble_count += 1;
@@ -154,17 +142,10 @@ impl Request {
         server: &Server,
         connection: &mut MigrateConnection,
     ) -> Result<Vec<u8>, PeerError> {
-        let Self { bytes, poll, preamble_count, time_limit } = self;
+        let Self { bytes, preamble_count, time_limit } = self;
         let bytes_max =
             usize::try_from(server.config.proto_max_bulk_len.get()).unwrap_or(usize::MAX);
         let reply = connection.query(bytes, *preamble_count, bytes_max, *time_limit).await?;
-        let (mut last, start) = (reply.clone(), Instant::now());
-        while let Some((poll, is_done)) = poll
-            && !is_done(server, &last)
-        {
-            tokio::time::sleep((start.elapsed() / 8).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
-            last = connection.query(poll, 0, bytes_max, *time_limit).await?;
-        }
         Ok(reply.into())
     }
 }

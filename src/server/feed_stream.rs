@@ -1,16 +1,20 @@
 //! Appends records to the stream of a feed, trims it, and keeps its statistics.
+//!
+//! A group *needs* the entries that it has not read or not acknowledged. If it loses one, it has an
+//! unread `gap`; see `mark_loss`.
 
 use smallvec::SmallVec;
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::{FeedStats, Measurement, Outbox, Record};
+use tsubame_storage::feed::{Amount, FeedStats, Measurement, Outbox, Record};
 use tsubame_storage::keyspace::{Change, FromConfig, Key, KeyEvent, Keyspace, Obj, ObjType};
-use tsubame_types::node_tiering::{NodeLoader, TieredNodes};
+use tsubame_types::node_tiering::{NodeLoader, ReadMode, TieredNodes};
 use tsubame_types::stream::{
-    Field, RefPolicy, Stream, StreamId, StreamMetadata, StreamNodeLimits, TrimOptions, TrimStrategy,
+    Field, Group, RefPolicy, Stream, StreamId, StreamMetadata, StreamNodeLimits, TrimOptions,
+    TrimStrategy,
 };
 
-use super::Server;
 use super::command::{CommandError, CommandResult};
+use super::{Server, feed_room};
 
 /// The stream is measured each time that it has grown by 1/N of `maxbytes`, or that 1/N of its entries
 /// have changed.
@@ -23,7 +27,7 @@ const SAMPLE_DIVISOR: usize = 32;
 
 /// With tiered storage, streams stay this percentage of the device below the level at which keys are
 /// evicted.
-const FREE_DEVICE_PERCENT: u64 = 2;
+pub(super) const FREE_DEVICE_PERCENT: u64 = 2;
 
 /// Adds an entry for each record, and logs them as `XADD`. Nothing has changed after an error.
 ///
@@ -38,50 +42,22 @@ pub fn append<'r>(
     limits: StreamLimits,
     loader: &mut NodeLoader,
 ) -> CommandResult {
-    let (db, now_ms, outboxes) = (ks.db, ks.now_ms, &server.engine.store.outboxes);
-    let stream = ks.write_or_create::<Stream>(key)?;
-    let previous_id = stream.entries.metadata().last_id;
-    let first_id = stream.entries.next_id(now_ms).filter(|id| id.ms < u64::MAX);
-    let first_id = first_id.ok_or(CommandError::err("The stream has exhausted its IDs"))?;
-    stream.entries.load_last_node(loader)?;
-    let entries = || std::iter::successors(Some(first_id), |id| id.next()).zip(records.clone());
-    let (node_limits, mut bytes) = (StreamNodeLimits::from_config(&server.config), 0);
-    for (id, record) in entries() {
-        stream.entries.push(
-            id,
-            &SmallVec::<[Field<'_>; 12]>::from_iter(record.fields()),
-            node_limits,
-        );
-        bytes += record.size() as u64;
-    }
-    let must_measure = outboxes.with(db, key.bytes, |outbox| {
-        outbox.term_start(previous_id);
-        let stats = &mut outbox.stats;
-        stats.appended += records.len() as u64;
+    let (db, outboxes) = (ks.db, &server.engine.store.outboxes);
+    let bytes = records.clone().map(|record| record.size() as u64).sum();
+    add_entries(server, ks, key, records, loader)?;
+    let must_measure = outboxes.with(db, key.bytes, |Outbox { stats, .. }| {
         let left =
             stats.unmeasured_bytes.min(limits.bytes / MEASUREMENT_DIVISOR).checked_sub(bytes);
         stats.unmeasured_bytes = left.unwrap_or(u64::MAX);
         left.is_none()
     });
     let mut len_max = limits.len;
-    if must_measure {
+    if must_measure && let Some(stream) = find(ks, key) {
         let size = measure(server, stream);
         outboxes.with(db, key.bytes, |outbox| outbox.stats.measurement = size);
         len_max = allowed_len(server, stream, size, limits);
     }
-    let is_too_long = stream.entries.metadata().len > len_max;
-    if ks.is_logged() {
-        for (id, record) in entries() {
-            let fields = record.fields().flat_map(|(name, value)| [name, value]);
-            ks.propagate_as(|args| {
-                args.arg("XADD").arg(key.bytes).arg(&*id.to_text()).args(fields)
-            });
-        }
-    }
-    ks.record(key, Change::new(KeyEvent::FeedAppend, records.len()));
-    if is_too_long {
-        trim(server, ks, key, len_max);
-    }
+    trim(server, ks, key, len_max);
     if server.config.change_feed.has_stream(db, key.bytes) {
         bless(ks, key);
     }
@@ -89,39 +65,34 @@ pub fn append<'r>(
 }
 
 /// Updates the statistics of a stream, whose shard must be latched. With `may_write`, it also protects
-/// one that a consumer has created, and trims it to its limits.
+/// one that a consumer has created, trims it to its limits, and measures its room for expired keys.
 pub fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may_write: bool) {
-    if ks.is_locked(key.id()) {
-        return;
-    }
     let (db, outboxes) = (ks.db, &server.engine.store.outboxes);
+    let limits = server.config.feed_stream_limits(db, key.bytes);
+    let Some(limits) = limits.filter(|_| !ks.is_locked(key.id())) else { return };
     let set_lag = |(length, lag, lag_ms)| {
         outboxes.with(db, key.bytes, |Outbox { stats, .. }| {
             (stats.length, stats.lag, stats.lag_ms) = (length, lag, lag_ms);
         });
     };
-    let Some(found) = ks.peek_shared(key).filter(|found| found.kind() == ObjType::Stream) else {
-        return set_lag((0, 0, 0));
+    // A stream on the SSD has not changed, so it is read only if expiry is waiting for it.
+    let is_cold = |ks: &Keyspace<'_>| {
+        ks.peek_shared(key).is_some_and(|found| found.kind() == ObjType::Stream && found.is_stub())
     };
-    // A stream on the SSD has not changed.
-    if let Some(Obj::Stream(stream)) = (!found.is_stub()).then(|| found.obj()).flatten() {
-        set_lag(measure_lag(stream, ks.now_ms));
-        if let Some(limits) = server.config.feed_stream_limits(db, key.bytes) {
-            let len_max = allowed_len(server, stream, recent_size(server, db, key, stream), limits);
-            // With tiered storage, a trim removes only whole nodes.
-            let slack = if ks.store.is_tiered() { len_max / MEASUREMENT_DIVISOR } else { 0 };
-            // Each group can keep an equal part of the pending IDs.
-            let pending_max = (pending_count(stream) > limits.pending)
-                .then(|| limits.pending as usize / stream.groups.len());
-            if may_write && stream.entries.metadata().len > len_max + slack {
-                trim(server, ks, key, len_max);
-            }
-            if may_write && let Some(pending_max) = pending_max {
-                release_pending(ks, key, pending_max);
-            }
+    if may_write && is_cold(ks) {
+        let is_awaited = outboxes.with(db, key.bytes, |it| it.expiry.needs_measurement());
+        if is_awaited && ks.load_value(key, None).is_err() {
+            outboxes.with(db, key.bytes, |it| it.expiry.disable());
         }
     }
-    if may_write {
+    if !is_cold(ks) {
+        if may_write {
+            enforce_limits(server, ks, key, limits);
+            feed_room::update(server, ks, key, limits);
+        }
+        set_lag(find(ks, key).map_or((0, 0, 0), |stream| measure_lag(stream, ks.now_ms)));
+    }
+    if may_write && ks.peek_shared(key).is_some_and(|found| found.kind() == ObjType::Stream) {
         bless(ks, key);
     }
 }
@@ -141,10 +112,8 @@ pub fn release(
     bytes: u64,
     takes_unread: bool,
 ) -> bool {
-    let (db, outboxes) = (ks.db, &server.engine.store.outboxes);
-    let found = ks.peek_shared(key).filter(|found| found.kind() == ObjType::Stream);
-    let (Some(Obj::Stream(stream)), Some(limits)) =
-        (found.and_then(|it| it.obj()), server.config.feed_stream_limits(db, key.bytes))
+    let db = ks.db;
+    let Some((stream, limits)) = find(ks, key).zip(server.config.feed_stream_limits(db, key.bytes))
     else {
         return false;
     };
@@ -158,21 +127,108 @@ pub fn release(
         false if stream.groups.is_empty() => return false,
         false => needed_len(stream, wanted_len),
     };
-    if len_max >= metadata.len {
-        return false;
+    trim(server, ks, key, len_max)
+}
+
+/// Returns the stream at `key`, if it is one and is in memory.
+pub fn find<'a>(ks: &'a Keyspace<'_>, key: &Key<'_>) -> Option<&'a Stream> {
+    let found = ks.peek_shared(key).filter(|it| it.kind() == ObjType::Stream && !it.is_stub());
+    match found?.obj()? {
+        Obj::Stream(stream) => Some(stream),
+        _ => None,
     }
-    let first_id = trim(server, ks, key, len_max);
-    // An earlier gap covers all entries before it.
-    let needs_gap = |outbox: &mut Outbox| {
-        (takes_unread && first_id? > outbox.gap_after).then(|| {
-            outbox.gap_after = metadata.last_id;
-            outbox.stream.clone()
-        })
+}
+
+/// Returns the lowest ID that some group needs, or `None` if there is no group.
+pub fn oldest_needed(Stream { entries, groups, .. }: &Stream) -> Option<StreamId> {
+    let oldest = |group: &Group| {
+        let unread = group.last_id.next().unwrap_or(StreamId::MAX);
+        let pending = group.pending().range(entries.metadata().first_id..).next();
+        pending.map_or(unread, |(id, _)| unread.min(*id))
     };
-    if let Some(stream) = outboxes.with(db, key.bytes, needs_gap) {
-        ks.capture_gap(&stream, "trimmed");
+    groups.iter().map(|(_, group)| oldest(group)).min()
+}
+
+/// Counts the entries that the groups lose when a whole stream is removed. Returns `true` if there
+/// are any.
+pub fn count_removal(ks: &Keyspace<'_>, key: &Key<'_>, stream: &Stream) -> bool {
+    let count_from = |id: Option<StreamId>| id.map_or(0, |id| stream.entries.count_from(id));
+    let last_read = stream.groups.iter().map(|(_, group)| group.last_id).min();
+    let unread = count_from(last_read.and_then(StreamId::next));
+    let pending = stream.groups.iter().map(|(_, group)| group.pending().len() as u64).max();
+    ks.store.outboxes.with(ks.db, key.bytes, |Outbox { stats, .. }| {
+        stats.trimmed_unread += unread;
+        stats.trimmed_pending += pending.unwrap_or(0);
+    });
+    unread > 0 || pending > Some(0)
+}
+
+/// Adds and logs the entries, whatever the limits. Returns the last ID of the stream.
+fn add_entries<'r>(
+    server: &Server,
+    ks: &mut Keyspace<'_>,
+    key: &Key<'_>,
+    records: impl ExactSizeIterator<Item = Record<'r>> + Clone,
+    loader: &mut NodeLoader,
+) -> Result<StreamId, CommandError> {
+    let (db, now_ms) = (ks.db, ks.now_ms);
+    let stream = ks.write_or_create::<Stream>(key)?;
+    let previous_id = stream.entries.metadata().last_id;
+    let first_id = stream.entries.next_id(now_ms).filter(|id| id.ms < u64::MAX);
+    let first_id = first_id.ok_or(CommandError::err("The stream has exhausted its IDs"))?;
+    stream.entries.load_last_node(loader)?;
+    let entries = || std::iter::successors(Some(first_id), |id| id.next()).zip(records.clone());
+    let node_limits = StreamNodeLimits::from_config(&server.config);
+    let (mut added, mut gaps) = (Amount { len: records.len() as u64, bytes: 0 }, 0);
+    for (id, record) in entries() {
+        stream.entries.push(
+            id,
+            &SmallVec::<[Field<'_>; 12]>::from_iter(record.fields()),
+            node_limits,
+        );
+        added.bytes += record.size() as u64;
+        gaps += u64::from(record.is_gap());
     }
-    true
+    let (last_id, has_groups) = (stream.entries.metadata().last_id, !stream.groups.is_empty());
+    server.engine.store.outboxes.with(db, key.bytes, |outbox| {
+        outbox.term_start(previous_id);
+        outbox.expiry.spend(added);
+        if has_groups && outbox.expiry.oldest_needed.is_none() {
+            // The first group is newer than the last measurement.
+            outbox.expiry.reset();
+        }
+        outbox.stats.appended += added.len;
+        outbox.stats.gaps += gaps;
+    });
+    if ks.is_logged() {
+        for (id, record) in entries() {
+            let fields = record.fields().flat_map(|(name, value)| [name, value]);
+            ks.propagate_as(|args| {
+                args.arg("XADD").arg(key.bytes).arg(&*id.to_text()).args(fields)
+            });
+        }
+    }
+    ks.record(key, Change::new(KeyEvent::FeedAppend, records.len()));
+    Ok(last_id)
+}
+
+/// Applies the limits that can be exceeded without an append.
+fn enforce_limits(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, limits: StreamLimits) {
+    let Some(stream) = find(ks, key) else { return };
+    let len_max = allowed_len(server, stream, recent_size(server, ks.db, key, stream), limits);
+    // With tiered storage, a trim removes only whole nodes.
+    let slack = if ks.store.is_tiered() { len_max / MEASUREMENT_DIVISOR } else { 0 };
+    if stream.entries.metadata().len > len_max + slack {
+        trim(server, ks, key, len_max);
+    }
+    if let Some(stream) = find(ks, key).filter(|stream| pending_count(stream) > limits.pending) {
+        // Each group can keep an equal part of the pending IDs, which has room for the gap.
+        let pending_max = (limits.pending as usize / stream.groups.len()).saturating_sub(1);
+        let is_affected = |group: &Group| group.pending().len() > pending_max;
+        if mark_loss(server, ks, key, is_affected, StreamId::ZERO).is_ok() {
+            release_pending(ks, key, pending_max);
+        }
+    }
 }
 
 /// Protects an existing stream from eviction.
@@ -224,7 +280,7 @@ fn fitting_len(size: Measurement, bytes: u64) -> u64 {
 }
 
 /// Returns the last measurement of a stream, unless it has changed too much since.
-fn recent_size(server: &Server, db: u16, key: &Key<'_>, stream: &Stream) -> Measurement {
+pub(super) fn recent_size(server: &Server, db: u16, key: &Key<'_>, stream: &Stream) -> Measurement {
     let outboxes = &server.engine.store.outboxes;
     let last = outboxes.with(db, key.bytes, |outbox| outbox.stats.measurement);
     if is_current(last, stream) {
@@ -280,20 +336,26 @@ fn pending_count(stream: &Stream) -> u64 {
     stream.groups.iter().map(|(_, group)| group.pending().len() as u64).sum()
 }
 
-/// Removes the oldest entries of a stream that is in memory, and counts those that a group still needs.
-/// Returns the new first ID if it has removed any.
-fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) -> Option<StreamId> {
+/// Removes the oldest entries of a stream that is in memory, for any limit. Marks and counts those
+/// that a group needs. Returns `true` if it has removed any.
+fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) -> bool {
     // Removing whole nodes needs no read from tiered storage. An offloaded `ks` has no tier.
     let is_approximate = server.engine.store.is_tiered();
-    let stream = ks.write_no_touch::<Stream>(key).ok()??;
-    let position = read_position(stream);
+    let end_of = |stream: &Stream| stream.entries.last_trimmed_id(len_max, is_approximate);
+    let Some(end) = find(ks, key).and_then(end_of) else { return false };
+    let is_affected = |group: &Group| {
+        group.last_id < end || group.pending().keys().next().is_some_and(|id| *id <= end)
+    };
+    // A stream that accepts no gap accepts no other entries either, so it does not grow.
+    if mark_loss(server, ks, key, is_affected, end).is_err() {
+        return false;
+    }
+    let Ok(Some(stream)) = ks.write_no_touch::<Stream>(key) else { return false };
+    // A gap has made the stream longer.
+    let position = read_position(stream).filter(|(last_read, _)| Some(*last_read) < end_of(stream));
     let options = TrimOptions { strategy: TrimStrategy::MaxLen(len_max), is_approximate, limit: 0 };
     let trimmed = stream.trim(&options, RefPolicy::KeepRef);
-    if trimmed == 0 {
-        return None;
-    }
-    let (len, first_id) = (stream.entries.metadata().len, stream.entries.metadata().first_id);
-    let position = position.filter(|(last_read, _)| *last_read < first_id);
+    let len = stream.entries.metadata().len;
     let unread = position.map_or(0, |(_, unread)| unread.saturating_sub(len));
     ks.propagate_as(|args| args.arg("XTRIM").arg(key.bytes).arg("MAXLEN").number(len));
     ks.record(key, Change::new(KeyEvent::FeedTrim, trimmed as usize));
@@ -303,7 +365,34 @@ fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) -> 
     });
     // Valkey has no `XTRIM ... DELREF`.
     release_pending(ks, key, usize::MAX);
-    Some(first_id)
+    trimmed > 0
+}
+
+/// Gives an unread `gap` to the groups that are about to lose entries. An earlier one serves if
+/// none of them has read it, and if it follows `trimmed_id`, the last ID that is going to be
+/// removed.
+fn mark_loss(
+    server: &Server,
+    ks: &mut Keyspace<'_>,
+    key: &Key<'_>,
+    is_affected: impl Fn(&Group) -> bool,
+    trimmed_id: StreamId,
+) -> CommandResult {
+    let (db, outboxes) = (ks.db, &server.engine.store.outboxes);
+    let Some(Stream { entries, groups, .. }) = find(ks, key) else { return Ok(()) };
+    let affected = groups.iter().filter(|(_, group)| is_affected(group));
+    let Some(last_read) = affected.map(|(_, group)| group.last_id).max() else { return Ok(()) };
+    let StreamMetadata { first_id, last_id, max_deleted_id, .. } = entries.metadata();
+    let gap_id = outboxes.with(db, key.bytes, |outbox| outbox.gap_id);
+    // Clients can delete entries too.
+    let exists = (first_id..=last_id).contains(&gap_id) && gap_id > max_deleted_id;
+    if !exists || gap_id <= last_read.max(trimmed_id) {
+        let (buffer, loader) = (&mut Vec::new(), &mut NodeLoader::unlimited(ReadMode::OnWorker));
+        let gap = Record::gap(buffer, ks.now_ms, "trimmed");
+        let gap_id = add_entries(server, ks, key, std::iter::once(gap), loader)?;
+        outboxes.with(db, key.bytes, |outbox| outbox.gap_id = gap_id);
+    }
+    Ok(())
 }
 
 /// Removes the IDs of trimmed entries from the pending entries lists, which would otherwise have no
@@ -323,6 +412,9 @@ fn release_pending(ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: usize) {
         let group = stream.groups.get_mut(name).expect("it was just listed");
         ids.iter().for_each(|id| _ = group.remove_pending(*id));
     }
+    // This is no progress of the consumers.
+    let oldest = oldest_needed(stream);
+    ks.store.outboxes.with(ks.db, key.bytes, |outbox| outbox.expiry.oldest_needed = oldest);
     for (group, ids) in &released {
         for ids in ids.chunks(1024) {
             ks.propagate_as(|args| {

@@ -10,6 +10,8 @@ mod databases;
 mod debug_switches;
 mod defrag;
 mod describe_client;
+pub mod feed_groups;
+mod feed_room;
 pub mod feed_stream;
 mod feeds;
 mod fieldsets;

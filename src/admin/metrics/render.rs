@@ -329,6 +329,7 @@ fn write_feeds(page: &mut Exposition, fields: &Fields<'_>) {
         ("trimmed", "tsubame_feed_trimmed_entries_total", Counter),
         ("trimmed_unread", "tsubame_feed_trimmed_unread_entries_total", Counter),
         ("trimmed_pending", "tsubame_feed_trimmed_pending_entries_total", Counter),
+        ("gaps", "tsubame_feed_gaps_total", Counter),
         ("length", "tsubame_feed_entries", Gauge),
         ("lag", "tsubame_feed_lag_entries", Gauge),
         ("lag_ms", "tsubame_feed_lag_seconds", Gauge),
@@ -336,7 +337,9 @@ fn write_feeds(page: &mut Exposition, fields: &Fields<'_>) {
         let mut family = page.family(metric, kind, format_args!("The field {name} of INFO feeds."));
         for line in &lines {
             let value = match subfield(line, name) {
-                status if name == "status" => f64::from(matches!(status, "failing" | "stalled")),
+                status if name == "status" => {
+                    f64::from(matches!(status, "failing" | "stalled" | "full"))
+                }
                 millis if name.ends_with("_ms") => millis.parse().unwrap_or(0.0) / 1000.0,
                 count => count.parse().unwrap_or(0.0),
             };

@@ -14,6 +14,7 @@ use crate::commands::{
     When, int_arg,
 };
 use crate::server::Server;
+use crate::server::feed_groups::keep_groups;
 
 pub(super) static CLUSTER_KEYSLOT: CommandSpec = CommandSpec {
     name: "keyslot",
@@ -171,7 +172,7 @@ fn flush_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let shard = cx.server.engine.store.shards.of_slot(slot);
     // Take the barrier: a transaction may be using keys of this slot.
     let server = cx.server;
-    cx.with_barrier(|ks| {
+    let flush = |ks: &mut Keyspace<'_>| {
         server.slot_migrations.record_slot_flush(|flushed| flushed == slot);
         for db in ks.shard(shard).dbs().numbers_where(|db| db.slot_len(slot) > 0) {
             let Some(table) = ks.shard(shard).db(db).slot_table(slot) else { continue };
@@ -180,10 +181,14 @@ fn flush_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
             for key in &keys {
                 ks.delete(&Key::new(key));
             }
-            let was_stream = |feed: &ChangeFeed| keys.iter().any(|key| feed.has_stream(db, key));
-            ks.capture_marker(was_stream, "gap", Some(("reason", "flush")));
         }
-    })?;
+    };
+    let is_flushed = |feed: &ChangeFeed| key_slot(feed.stream.as_bytes()) == slot;
+    cx.with_barrier(|ks| {
+        let lost = keep_groups(server, ks, args, is_flushed, flush)?;
+        lost.iter().for_each(|stream| ks.capture_gap(stream, "flush"));
+        CommandResult::Ok(())
+    })??;
     cx.reply.ok();
     Ok(())
 }

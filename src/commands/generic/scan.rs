@@ -332,7 +332,7 @@ fn scan_table(
     }
     if ks.expiry_policy == ExpiryPolicy::Delete {
         for key in expired.iter().map(|name| Key::new(name)) {
-            if !ks.expiry_needs_read(&key) {
+            if !ks.leaves_to_active_expiry(&key) {
                 ks.delete_if_expired(&key);
             }
         }

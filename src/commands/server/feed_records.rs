@@ -2,7 +2,7 @@
 
 use tsubame_base::protocol::Args;
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::{Position, Record};
+use tsubame_storage::feed::Position;
 use tsubame_storage::keyspace::Obj;
 use tsubame_types::stream::StreamId;
 
@@ -10,7 +10,7 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::feed::{APPEND_COMMAND, AppendReply, POLL_ARGUMENT};
+use crate::feed::{APPEND_COMMAND, AppendReply, AppendRequest};
 use crate::server::feed_stream::append;
 
 /// For a feed that this node defines, it is not refused above `maxmemory`: the records exist already,
@@ -49,34 +49,29 @@ fn xadd_records(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         None => limits,
     };
-    let (key, is_poll) = (cx.ks.key(args.at(1)), args.at(4) == POLL_ARGUMENT);
-    let records = if is_poll { Some(Vec::new()) } else { Record::parse_list(args.at(4)) };
-    let records = records.ok_or(CommandError::err("invalid records"))?;
-    let offset = if !records.is_empty() {
-        let loader = &mut cx.node_loader();
-        append(cx.server, &mut cx.ks, &key, records.iter().copied(), limits, loader)?;
-        // The commit sets the offset for the polls.
-        u64::MAX
-    } else {
-        if !is_poll {
-            let end = cx.server.engine.oplog.end();
-            cx.client.write_offset = cx.server.replication.last_write_offset(end);
-        }
-        cx.client.write_offset
-    };
-    let last_id = match cx.ks.peek(&key).as_ref().and_then(|found| found.obj()) {
+    let key = cx.ks.key(args.at(1));
+    let request = AppendRequest::parse(args.at(4)).ok_or(CommandError::err("invalid records"))?;
+    let log_end = cx.server.replication.last_write_offset(cx.server.engine.oplog.end());
+    let last_id = |cx: &mut Cx<'_>| match cx.ks.peek(&key).as_ref().and_then(|found| found.obj()) {
         Some(Obj::Stream(stream)) => stream.entries.metadata().last_id,
         _ => StreamId::ZERO,
     };
+    let previous_id = last_id(cx);
     let term_start =
-        cx.ks.store.outboxes.with(cx.ks.db, key.bytes, |it| it.report_term_start(last_id));
+        cx.ks.store.outboxes.with(cx.ks.db, key.bytes, |it| it.report_term_start(previous_id));
+    let appends =
+        !request.records.is_empty() && request.term.is_none_or(|term| term == term_start.term);
+    if appends {
+        let loader = &mut cx.node_loader();
+        append(cx.server, &mut cx.ks, &key, request.records.iter().copied(), limits, loader)?;
+    }
     // With strong consistency, the reply itself waits for the commit.
-    let timeout_ms = cx.server.config.node_timeout_ms();
-    let must_wait = cx.server.strong().is_none()
-        && cx.server.replication.has_live_replica_behind(offset, timeout_ms);
-    cx.ks.effects.needs_acks |= must_wait && !is_poll;
-    let end = Position { last_id, ..term_start };
-    cx.reply.bulk(&AppendReply { term_start, end, is_replicated: !must_wait }.to_bytes());
+    let acked = cx.server.replication.lowest_live_ack(cx.server.config.node_timeout_ms());
+    let acked = acked.filter(|_| cx.server.strong().is_none());
+    cx.ks.effects.needs_acks |= acked.is_some_and(|acked| appends || acked < log_end);
+    let end = Position { last_id: last_id(cx), ..term_start };
+    let replicated_offset = acked.unwrap_or(u64::MAX);
+    cx.reply.bulk(&AppendReply { term_start, end, log_end, replicated_offset }.to_bytes());
     Ok(())
 }
 

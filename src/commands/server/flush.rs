@@ -6,13 +6,14 @@ use smallvec::smallvec;
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_cluster::nodes_conf::push_slots;
 use tsubame_config::ChangeFeed;
-use tsubame_storage::keyspace::{SEARCH_DB, key_slot};
+use tsubame_storage::keyspace::{Keyspace, SEARCH_DB};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
 };
 use crate::dispatch::propagate_index_flush;
 use crate::persistence::save::save_after_flush;
+use crate::server::feed_groups::keep_groups;
 
 static DBSIZE: CommandSpec = CommandSpec {
     name: "dbsize",
@@ -113,44 +114,50 @@ fn is_async(cx: &Cx<'_>, args: &Args<'_>) -> Result<bool, CommandError> {
 }
 
 fn flushdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let is_async = is_async(cx, args)?;
-    cx.server.slot_migrations.record_flush();
-    if cx.client.db == SEARCH_DB {
-        propagate_index_flush(cx.server, &mut cx.ks);
-    }
-    cx.ks.flush(cx.client.db, is_async);
-    mark_flush(cx, cx.client.db..=cx.client.db);
+    let (is_async, server, db) = (is_async(cx, args)?, cx.server, cx.client.db);
+    flush_with_feeds(cx, args, db..=db, |ks| {
+        server.slot_migrations.record_flush();
+        if db == SEARCH_DB {
+            propagate_index_flush(server, ks);
+        }
+        ks.flush(db, is_async);
+    })?;
     cx.reply.ok();
     Ok(())
 }
 
 fn flushall(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let is_async = is_async(cx, args)?;
-    cx.server.slot_migrations.record_flush();
-    propagate_index_flush(cx.server, &mut cx.ks);
-    cx.ks.flush_all(is_async);
-    mark_flush(cx, 0..=u16::MAX);
-    save_after_flush(cx.server);
+    let (is_async, server) = (is_async(cx, args)?, cx.server);
+    flush_with_feeds(cx, args, 0..=u16::MAX, |ks| {
+        server.slot_migrations.record_flush();
+        propagate_index_flush(server, ks);
+        ks.flush_all(is_async);
+    })?;
+    save_after_flush(server);
     cx.reply.ok();
     Ok(())
 }
 
-/// Reports a flush to the change feeds of these databases.
-fn mark_flush(cx: &mut Cx<'_>, dbs: RangeInclusive<u16>) {
-    if !cx.server.config.change_feed.is_set() {
-        return;
-    }
+/// Runs a flush of these databases, keeps the groups of their change feeds, and reports it to them.
+fn flush_with_feeds(
+    cx: &mut Cx<'_>,
+    args: &Args<'_>,
+    dbs: RangeInclusive<u16>,
+    flush: impl FnOnce(&mut Keyspace<'_>),
+) -> CommandResult {
     let is_flushed = |feed: &ChangeFeed| dbs.contains(&feed.db);
-    let Some(slots) = cx.server.sharding().map(|cluster| cluster.map().owned_slots()) else {
-        return cx.ks.capture_marker(is_flushed, "flush", None);
-    };
-    let mut ranges = String::new();
-    push_slots(&mut ranges, &slots);
-    cx.ks.capture_marker(is_flushed, "flush", Some(("slots", ranges.trim_start())));
-    // Such a stream may have had unread entries for the keys of other nodes.
-    let has_lost_stream =
-        |feed: &ChangeFeed| is_flushed(feed) && slots.contains(key_slot(feed.stream.as_bytes()));
-    cx.ks.capture_marker(has_lost_stream, "gap", Some(("reason", "flush")));
+    let lost = keep_groups(cx.server, &mut cx.ks, args, is_flushed, flush)?;
+    if !cx.server.config.change_feed.is_set() {
+        return Ok(());
+    }
+    let ranges = cx.server.sharding().map(|cluster| {
+        let mut ranges = String::new();
+        push_slots(&mut ranges, &cluster.map().owned_slots());
+        ranges
+    });
+    cx.ks.capture_marker(is_flushed, "flush", ranges.as_ref().map(|it| ("slots", it.trim_start())));
+    lost.iter().for_each(|stream| cx.ks.capture_gap(stream, "flush"));
+    Ok(())
 }
 
 fn swapdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
@@ -172,8 +179,8 @@ fn swapdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             .ok_or(CommandError::err("DB index is out of range"))
     };
     let (first, second) = (checked_db(first)?, checked_db(second)?);
-    cx.ks.swap_dbs(first, second);
     let is_swapped = |feed: &ChangeFeed| first != second && [first, second].contains(&feed.db);
+    keep_groups(cx.server, &mut cx.ks, args, is_swapped, |ks| ks.swap_dbs(first, second))?;
     cx.ks.capture_marker(is_swapped, "gap", Some(("reason", "swapdb")));
     if cx.server.config.database_limits.is_set() {
         [first, second]

@@ -1,8 +1,9 @@
 //! The steps that delete expired keys and trim change feeds.
 
+use tsubame_base::sys::monotonic_ms;
 use tsubame_storage::keyspace::{ColdExpiries, EVICTION_BATCH_MAX, Key};
 
-use super::cycle::Cycle;
+use super::cycle::{Cycle, REPEAT_MS};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::{BackgroundWriter, ticks_per_second};
 use crate::memory_policy::{Relief, Shortfall, reserve, shortage};
@@ -14,6 +15,8 @@ pub(in crate::dispatch) struct GarbageSearch {
     /// The shards that all searches have passed, and the current one.
     position: usize,
     passed_shards: usize,
+    /// The monotonic time of the first step of the current search.
+    started_ms: Option<u64>,
     /// The Unix time at which the last search ended, and the pause that follows it.
     ended_ms: u64,
     pause_ms: u64,
@@ -27,10 +30,22 @@ impl GarbageSearch {
 }
 
 impl Executor {
-    /// Deletes some expired keys, in any shard.
+    /// Deletes some expired keys, in any shard. Those that wait for a change feed are deleted only
+    /// above the limit.
     pub(super) fn expire_step(&mut self, cycle: &Cycle<'_>) -> Relief {
         let server = self.server.clone();
         let (store, shard_count) = (&server.engine.store, server.engine.store.shards.count());
+        let has_feeds = server.config.change_feed.is_set();
+        let retry_ms = |db| has_feeds.then(|| store.outboxes.expiry_retry_ms(db)).flatten();
+        let is_over = cycle.limit.hard.is_some_and(|hard| cycle.usage.used > hard);
+        if is_over && has_feeds {
+            store.outboxes.lift_expiry_delays(cycle.db);
+        } else if retry_ms(None).is_some_and(|at| monotonic_ms() < at + REPEAT_MS) {
+            // A feed has recently delayed a key. The cron deletes the other keys.
+            // The search stays due, so that it precedes any loss.
+            return Err(Shortfall::Exhausted);
+        }
+        let started_ms = *self.worker.cron.garbage.started_ms.get_or_insert_with(monotonic_ms);
         let first_shard = self.worker_id * shard_count / server.worker_count();
         let may_expire = self.may_expire_actively() && !store.outboxes.has_backpressure();
         while may_expire && self.worker.cron.garbage.passed_shards < shard_count {
@@ -62,10 +77,15 @@ impl Executor {
                 Some(_) => break,
             }
         }
-        let (search, pause_ms) =
-            (&mut self.worker.cron.garbage, 1000 / ticks_per_second(&server.config));
-        (search.passed_shards, search.ended_ms, search.pause_ms) = (0, self.now_ms, pause_ms);
-        Err(Shortfall::Exhausted)
+        let has_missed_keys = |db| retry_ms(db) >= Some(started_ms);
+        let search = &mut self.worker.cron.garbage;
+        (search.passed_shards, search.started_ms, search.ended_ms) = (0, None, self.now_ms);
+        search.pause_ms =
+            if has_missed_keys(None) { 0 } else { 1000 / ticks_per_second(&server.config) };
+        match is_over && has_missed_keys(cycle.db) {
+            true => Err(Shortfall::Waiting),
+            false => Err(Shortfall::Exhausted),
+        }
     }
 
     /// Trims one stream of a feed: its acknowledged entries, or the unread ones beyond its share.

@@ -709,15 +709,16 @@ impl Replication {
         replicas.iter().filter(sends_acks).any(|replica| replica.acked() < offset)
     }
 
-    /// Like [`Replication::has_replica_behind`], but ignores a replica that has sent nothing for
-    /// `timeout_ms`.
-    pub fn has_live_replica_behind(&self, offset: u64, timeout_ms: u64) -> bool {
-        self.replicas.lock().iter().any(|replica| {
+    /// Returns the lowest offset that an online replica has acknowledged. It ignores a replica that
+    /// has sent nothing for `timeout_ms`.
+    pub fn lowest_live_ack(&self, timeout_ms: u64) -> Option<u64> {
+        let replicas = self.replicas.lock();
+        let live = replicas.iter().filter(|replica| {
             replica.state() == ReplicaState::Online
                 && replica.sends_acks
-                && replica.acked() < offset
                 && monotonic_ms() < replica.last_input_ms.load(Ordering::Relaxed) + timeout_ms
-        })
+        });
+        live.map(|replica| replica.acked()).min()
     }
 
     /// Sends REPLCONF GETACK to all replicas. Otherwise they acknowledge once per second.

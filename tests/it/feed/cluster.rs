@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{block_stream, define, entries, run, take, values};
+use super::{block_stream, consume, define, entries, run, summarize, take, values};
 use crate::cluster::nodes::{call_node, form_cluster, node_text, wait_for_cluster};
 use crate::migration::slots::{
     OPTIONS, SLOT, await_state, last_migration, migrate, ok, replica_of,
@@ -58,10 +58,76 @@ fn changes_reach_the_node_of_the_stream() {
     run(writer, "SET {b}k v; FLUSHALL");
     wait_for_delivery(writer);
     assert_eq!(take(reader), ["set key={b}k type=string value=v", "flush slots=0-5460"]);
+    run(reader, "SET {feed}k v");
+    wait_for_delivery(reader);
     run(reader, "FLUSHALL");
     assert_eq!(take(reader), ["flush slots=5461-10921", "gap reason=flush"]);
+    run(reader, "XGROUP CREATE feed g $; FLUSHALL");
+    wait_for_delivery(reader);
+    assert_eq!(summarize(&consume(reader, "g", 9)), ["flush"]);
+    run(writer, "SET {b}k unread");
+    wait_for_delivery(writer);
     run(reader, &format!("CLUSTER FLUSHSLOT {}", &call_node(first, "CLUSTER KEYSLOT feed")[1..]));
-    assert_eq!(take(reader), ["gap reason=flush"]);
+    wait_for_delivery(reader);
+    assert_eq!(consume(reader, "g", 9)[0].describe(), "gap reason=flush");
+}
+
+#[test]
+fn stalled_feed_and_lost_entries_are_reported() {
+    let nodes = &start_nodes();
+    let (writer, reader) = (&mut nodes[0].client(), &mut nodes[1].client());
+    let problems =
+        || finish(spawn(&format!("status {}", address(&nodes[0]))))["problems"].to_string();
+    nodes.iter().for_each(|node| assert_eq!(define(&mut node.client(), "feed maxlen=3"), "+OK"));
+    run(reader, "XGROUP CREATE feed g $ MKSTREAM; CLIENT PAUSE 60000 WRITE");
+    (0..5).for_each(|_| run(writer, "INCR {b}n"));
+    wait_until("the delivery hangs", || stat(writer, "status") == "stalled");
+    assert!(problems().contains("feed is stalled"), "{}", problems());
+    run(reader, "CLIENT UNPAUSE");
+    wait_for_delivery(writer);
+    wait_until("the stream is full", || stat(reader, "status") == "full");
+    let found = problems();
+    assert!(found.contains("feed is full") && found.contains("feed has lost entries"), "{found}");
+    assert!(summarize(&consume(reader, "g", 9)).contains(&"trimmed".to_owned()));
+    run(reader, "CONFIG RESETSTAT");
+    wait_until("the feed has no problem", || !problems().contains("feed"));
+}
+
+/// The node timeout is too long to end the wait for the replica.
+#[test]
+fn hung_replica_delays_no_entry_and_misses_none() {
+    let ([first, mut second, _third], replica) = start_with_replica_of_stream();
+    let writer = &mut first.client();
+    replica.while_stopped(|| {
+        // The buffers of the connection cannot hold this, so the replica gets none of the entries.
+        assert_eq!(define(&mut second.client(), "feed match=*n"), "+OK");
+        let script = "redis.call('SET', KEYS[1], string.rep('x', 2^25))";
+        second.client().call(&["EVAL", script, "1", "{feed}k"]);
+        for count in 1..=3 {
+            run(writer, "INCR {b}n");
+            wait_until("the entry exists", || {
+                call_node(&second, "XLEN feed") == format!(":{count}")
+            });
+        }
+        assert_eq!([stat(writer, "pending"), stat(writer, "status")], ["3", "ok"]);
+        second.kill();
+    });
+    ok(&replica, "CLUSTER FAILOVER TAKEOVER");
+    run(writer, "INCR {b}n");
+    wait_for_delivery(writer);
+    assert_eq!(values_and_gaps(&replica), ["1", "2", "3", "4"]);
+}
+
+/// The batch would overtake the unconfirmed ones, which the stream may have lost.
+#[test]
+fn batch_for_another_term_is_refused() {
+    let server = Server::start(FEED);
+    let record = b"\x18\0\0\x02id\x01a\x04time\x011\x05event\x03set";
+    for (term, length) in [([1; 8], ":0"), ([0; 8], ":1")] {
+        let (client, request) = (&mut server.client(), [&term[..], record].concat());
+        let reply = client.call(&[&b"XADD-RECORDS"[..], b"feed", b"9", b"99999", &request]);
+        assert_eq!(call(client, "XLEN feed"), length, "{reply}");
+    }
 }
 
 #[test]
@@ -210,7 +276,7 @@ fn loss_of_entries_whose_keys_have_moved_leaves_a_gap() {
     source.kill();
     source.start_again(OPTIONS);
     wait_until("the gap arrives", || call_node(&source, "XRANGE {f}feed - +").contains("lost"));
-    let term = || call_node(&source, "XADD-RECORDS {f}feed 1 1 poll");
+    let term = || call_node(&source, "XADD-RECORDS {f}feed 1 1 any-term");
     let first = term();
     // Several cron ticks pass.
     source.client().call(&["BLPOP", "{f}none", "0.3"]);
@@ -268,7 +334,9 @@ fn full_outbox_of_another_feed_does_not_end_the_wait_for_a_replica() {
     (0..300).for_each(|_| run(writer, "SETRANGE {b}k 60000 x"));
     replica.while_stopped(|| {
         run(writer, "INCR {b}n");
-        wait_until("the record waits", || stat(writer, "status") == "stalled");
+        wait_until("the record waits", || {
+            stat(writer, "pending_age_ms").parse::<u64>().expect("a number") > 500
+        });
     });
 }
 

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{block_stream, entries, run, values};
+use super::{block_stream, consume, entries, run, summarize};
 use crate::support::commands::{call, info, start};
 use crate::support::feed::{stat, wait_for_delivery};
 use crate::support::{Client, DEMOTE_ALL, Server, UNCOMPRESSED, wait_until};
@@ -29,17 +29,63 @@ fn full_outbox_drops_changes_and_leaves_one_gap() {
     assert_eq!(number(client, "appended"), pending + 1);
 }
 
+/// Increments `n`, and delivers each change alone.
+fn write(client: &mut Client, count: usize) {
+    for _ in 0..count {
+        run(client, "INCR n");
+        wait_for_delivery(client);
+    }
+}
+
 #[test]
 fn trimming_counts_the_entries_that_a_group_has_not_read() {
-    let server = start(&["--change-feed", "feed maxlen=3"]);
+    let server = start(&["--change-feed", "feed maxlen=4"]);
     let client = &mut server.client();
-    run(client, "XGROUP CREATE feed g $ MKSTREAM; INCR n; INCR n");
-    wait_for_delivery(client);
-    run(client, "XREADGROUP GROUP g c STREAMS feed >");
-    (0..7).for_each(|_| run(client, "INCR n"));
-    assert_eq!(values(client), ["7", "8", "9"]);
-    assert_eq!([number(client, "trimmed"), number(client, "trimmed_unread")], [6, 4]);
-    wait_until("the lag is measured", || number(client, "lag") == 3);
+    run(client, "XGROUP CREATE feed g $ MKSTREAM");
+    write(client, 2);
+    consume(client, "g", 2);
+    write(client, 4);
+    assert_eq!(summarize(&entries(client)), ["3", "4", "5", "6"], "the group has lost nothing");
+    write(client, 2);
+    assert_eq!(summarize(&entries(client)), ["6", "7", "trimmed", "8"]);
+    assert_eq!(["trimmed", "trimmed_unread", "gaps"].map(|it| number(client, it)), [5, 3, 1]);
+    wait_until("the lag is measured", || number(client, "lag") == 4);
+}
+
+#[test]
+fn each_loss_is_followed_by_a_gap_that_the_group_has_not_read() {
+    let server = start(&["--change-feed", "feed maxlen=4"]);
+    let client = &mut server.client();
+    run(client, "XGROUP CREATE feed g $ MKSTREAM");
+    write(client, 5);
+    assert_eq!(summarize(&consume(client, "g", 9)), ["3", "4", "5", "trimmed"]);
+    write(client, 5);
+    assert_eq!(summarize(&entries(client)), ["8", "9", "10", "trimmed"], "it had read the first");
+    write(client, 4);
+    assert_eq!(summarize(&entries(client)), ["12", "13", "14", "trimmed"], "a gap was trimmed");
+    run(client, "CONFIG SET change-feed other; XTRIM feed MAXLEN 0; SET n 0");
+    run(client, "XADD feed * a 1; XADD feed * a 2; XADD feed * a 3");
+    super::define(client, "feed maxlen=2");
+    wait_until("the cron applies a lower limit", || call(client, "XLEN feed") == ":2");
+    assert_eq!(summarize(&entries(client)), ["trimmed"]);
+}
+
+#[test]
+fn every_limit_leaves_a_gap() {
+    let tiered = [DEMOTE_ALL, &["--change-feed", "feed maxbytes=256kb"]].concat();
+    for options in [
+        &["--change-feed", "feed maxbytes=256kb"][..],
+        &["--change-feed", "feed", "--database-limits", "0 maxmemory 2mb"],
+        &tiered,
+    ] {
+        let server = start(&[options, UNCOMPRESSED].concat());
+        let client = &mut server.client();
+        run(client, "XGROUP CREATE feed g $ MKSTREAM");
+        (0..100).for_each(|_| run(client, "SETRANGE k 40000 x"));
+        let entries = entries(client);
+        assert!(entries.len() < 100, "{options:?}");
+        assert!(entries.iter().any(|it| it.text("reason") == "trimmed"), "{options:?}");
+    }
 }
 
 #[test]
@@ -113,7 +159,9 @@ fn pending_entries_of_a_tiered_stream_fit_in_memory() {
         (0..10).map(count).sum::<Result<u64, _>>().expect("four digits") <= 20_971
     });
     assert!(number(client, "trimmed_pending") >= 903);
-    assert_eq!(call(client, "XLEN feed"), ":3000", "other groups may need the entries");
+    let entries = entries(client);
+    assert_eq!(entries[0].text("value"), "1", "other groups may need the entries");
+    assert_eq!(entries[3000].text("reason"), "trimmed");
 }
 
 /// Returns a server whose stream has 400 unread entries, which take 60% of its memory.
@@ -211,12 +259,13 @@ fn trimmed_entries_leave_the_pending_entries_lists_and_are_counted() {
     let mut server = start(&["--change-feed", "feed maxlen=3", "--appendonly", "yes"]);
     let client = &mut server.client();
     run(client, "XGROUP CREATE feed g $ MKSTREAM");
-    for _ in 0..10 {
-        run(client, "INCR n");
-        wait_for_delivery(client);
-        run(client, "XREADGROUP GROUP g c STREAMS feed >");
+    let read = "XREADGROUP GROUP g c STREAMS feed >";
+    for _ in 0..4 {
+        write(client, 1);
+        run(client, read);
     }
-    assert_eq!([number(client, "trimmed_pending"), number(client, "trimmed_unread")], [7, 0]);
+    assert_eq!(summarize(&entries(client)), ["3", "4", "trimmed"]);
+    assert_eq!([number(client, "trimmed_pending"), number(client, "trimmed_unread")], [2, 0]);
     let pending = call(client, "XPENDING feed g");
     assert!(pending.starts_with("[:3, "), "{pending}");
     server.restart(&["--appendonly", "yes"]);

@@ -3,6 +3,8 @@
 mod cluster;
 mod durability;
 mod entries;
+mod flush;
+mod full_streams;
 mod limits;
 mod tiering;
 
@@ -39,6 +41,23 @@ fn take(client: &mut Client) -> Vec<String> {
 /// Returns the field `value` of each entry.
 fn values(client: &mut Client) -> Vec<String> {
     entries(client).iter().map(|entry| entry.text("value")).collect()
+}
+
+/// Reads at most `count` new entries of the stream `feed` as a group, and acknowledges them.
+fn consume(client: &mut Client, group: &str, count: usize) -> Vec<Entry> {
+    let script = "local read = redis.call('XREADGROUP', 'GROUP', ARGV[1], 'c', 'COUNT', ARGV[2], \
+                  'STREAMS', KEYS[1], '>') read = read and read[1][2] or {} \
+                  for _, it in ipairs(read) do redis.call('XACK', KEYS[1], ARGV[1], it[1]) end \
+                  return read";
+    parse_entries(client.call(&["EVAL", script, "1", "feed", group, &count.to_string()]))
+}
+
+/// Returns the value of each entry, or the reason of a gap, or else its event.
+fn summarize(entries: &[Entry]) -> Vec<String> {
+    let first = |entry: &Entry| {
+        ["value", "reason", "event"].map(|it| entry.text(it)).into_iter().find(|it| !it.is_empty())
+    };
+    entries.iter().filter_map(first).collect()
 }
 
 /// Keeps records in their outboxes until the key `feed` is deleted.

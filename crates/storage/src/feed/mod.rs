@@ -4,13 +4,18 @@
 //! commits, and another one removes it after its delivery. This module does not know how records are
 //! delivered.
 
+mod expiry_delay;
 mod message;
 mod outbox;
 mod position;
 mod record;
 
+pub(crate) use expiry_delay::ExpiryTurn;
+pub use expiry_delay::{Amount, ExpiryDelay, Room};
 pub use message::{Action, Message, StreamName};
-pub use outbox::{BATCH_BYTES, Batch, FeedStats, Measurement, Outbox, Outboxes, SavedRecords};
+pub use outbox::{
+    BATCH_BYTES, Batch, BatchEnd, FeedStats, Measurement, Outbox, Outboxes, SavedRecords,
+};
 pub use position::Position;
 pub use record::Record;
 pub(crate) use record::RecordWriter;

@@ -8,12 +8,16 @@ use parking_lot::Mutex;
 use tsubame_base::sys::{Buffer, TemporaryMemory, allocation_bytes, kind, monotonic_ms};
 use tsubame_types::stream::StreamId;
 
+use super::expiry_delay::{Amount, ExpiryDelay, ExpiryTurn};
 use super::message::{Action, Message, StreamName};
 use super::position::Position;
 use super::record::Record;
 
 /// Changes are dropped while their outbox has this much memory. Writers wait from half of it on.
 const BYTES_MAX: usize = 64 << 20;
+
+/// Above this, a sender removes the records that it has sent without waiting for replicas.
+const UNCONFIRMED_BYTES_MAX: usize = BYTES_MAX / 4;
 
 /// Writers do not wait for an outbox that has delivered nothing for this long.
 const STALL_MS: u64 = 1000;
@@ -50,9 +54,11 @@ pub struct Outbox {
     /// Each with the log offset that must be durable before another node may see it.
     records: VecDeque<(Arc<[u8]>, u64)>,
     bytes: usize,
-    /// Changes when records are removed, which makes an earlier [`Batch`] stale.
+    /// The number of records that have been removed from the front.
+    removed_count: u64,
+    /// Changes when records are removed in any other way, which makes a [`BatchEnd`] stale.
     generation: u64,
-    /// The monotonic time of the last removal, or since which the outbox has records.
+    /// The monotonic time of the last delivery, or since which the outbox has records.
     progress_ms: u64,
     /// The records are being sent to another node, so the delivery task leaves them alone.
     pub has_sender: bool,
@@ -77,8 +83,9 @@ pub struct Outbox {
     /// Why the last delivery has failed.
     pub error: Option<String>,
     pub stats: FeedStats,
-    /// The last ID of a stream on this node when a trim last queued a `gap`, which follows that ID.
-    pub gap_after: StreamId,
+    /// The ID of the last `gap` that a trim has appended to a stream on this node, or zero.
+    pub gap_id: StreamId,
+    pub expiry: ExpiryDelay,
     memory: TemporaryMemory<kind::Feeds>,
 }
 
@@ -88,6 +95,8 @@ pub struct FeedStats {
     /// The changes that have not fit in the outbox.
     pub dropped: u64,
     pub appended: u64,
+    /// The appended `gap` entries, of any reason.
+    pub gaps: u64,
     pub trimmed: u64,
     /// The trimmed entries that some consumer group had not read.
     pub trimmed_unread: u64,
@@ -111,10 +120,18 @@ pub struct Measurement {
     pub pending: u64,
 }
 
-/// The oldest records of an outbox. An empty batch is a *probe*, which only asks for a receipt.
+/// Consecutive records of an outbox. An empty batch is a *probe*, which only asks for a receipt.
 #[derive(Debug)]
 pub struct Batch {
     records: Vec<Arc<[u8]>>,
+    pub end: BatchEnd,
+}
+
+/// The place in an outbox after the last record of a batch.
+#[derive(Debug, Clone, Copy)]
+pub struct BatchEnd {
+    /// Includes the removed records.
+    count: u64,
     generation: u64,
 }
 
@@ -137,6 +154,21 @@ impl Outboxes {
     #[inline]
     pub fn has_backpressure(&self) -> bool {
         self.has_backpressure.load(Relaxed)
+    }
+
+    /// Returns the monotonic time after which a sweep finds all keys whose expiry has been delayed,
+    /// if there have been any. `None` stands for all databases.
+    pub fn expiry_retry_ms(&self, db: Option<u16>) -> Option<u64> {
+        let outboxes = &self.state.lock().outboxes;
+        let of_db = outboxes.iter().filter(|it| db.is_none_or(|db| db == it.stream.db));
+        of_db.filter_map(|it| it.expiry.retry_ms).max()
+    }
+
+    /// Lets the keys of a database, or of all, expire until the streams are measured again.
+    pub fn lift_expiry_delays(&self, db: Option<u16>) {
+        let outboxes = &mut self.state.lock().outboxes;
+        let of_db = outboxes.iter_mut().filter(|it| db.is_none_or(|db| db == it.stream.db));
+        of_db.for_each(|it| it.expiry.lift());
     }
 
     /// Calls `f` with the outbox of a stream, which is created if necessary.
@@ -173,6 +205,8 @@ impl Outboxes {
         for outbox in &mut state.outboxes {
             outbox.remove_first(outbox.records.len());
             (outbox.is_declared, outbox.receipt, outbox.term_start) = (false, None, None);
+            outbox.gap_id = StreamId::ZERO;
+            outbox.expiry.reset();
         }
         self.apply(&mut state, messages, 0);
     }
@@ -224,7 +258,10 @@ impl Outboxes {
                 is_defined && !is_local && !is_replica && now_ms >= outbox.next_probe_ms;
             outbox.was_defined |= is_defined;
             if is_replica || !is_local {
-                outbox.gap_after = StreamId::ZERO;
+                outbox.gap_id = StreamId::ZERO;
+            }
+            if !is_defined || !is_local {
+                outbox.expiry.disable();
             }
             let is_missing = !is_defined && outbox.is_declared && (outbox.is_missing || is_replica);
             // A replica can apply the removal of a shared feed before its primary does.
@@ -295,6 +332,7 @@ impl Outbox {
             stream,
             records: VecDeque::new(),
             bytes: 0,
+            removed_count: 0,
             generation: 0,
             progress_ms: 0,
             has_sender: false,
@@ -309,7 +347,8 @@ impl Outbox {
             keeps_term_until_ms: 0,
             error: None,
             stats: FeedStats::default(),
-            gap_after: StreamId::ZERO,
+            gap_id: StreamId::ZERO,
+            expiry: ExpiryDelay::default(),
             memory: TemporaryMemory::default(),
         }
     }
@@ -334,7 +373,7 @@ impl Outbox {
 
     /// Returns `true` if a quarter of the room is in use.
     pub fn is_filling_up(&self) -> bool {
-        self.bytes > BYTES_MAX / 4
+        self.bytes > UNCONFIRMED_BYTES_MAX
     }
 
     /// Returns `true` if records are waiting, and none has been delivered for a second.
@@ -358,29 +397,50 @@ impl Outbox {
         self.term_start(last_id)
     }
 
-    /// Returns the oldest records whose changes are in the log before `offset`, if there are any or if
-    /// a probe is due.
-    pub fn next_batch(&mut self, offset: u64) -> Option<Batch> {
+    /// Returns the records whose changes are in the log before `offset`, if there are any or if a
+    /// probe is due. They start at `after`, or with the oldest record if that is missing or stale.
+    pub fn next_batch(&mut self, after: Option<BatchEnd>, offset: u64) -> Option<Batch> {
+        let start = after.map_or(0, |end| self.len_before(end));
         let is_probe_due = std::mem::take(&mut self.is_probe_due);
         if is_probe_due {
             self.next_probe_ms = monotonic_ms() + PROBE_INTERVAL_MS;
         }
         let (mut records, mut bytes) = (Vec::new(), 0);
-        for (record, end) in &self.records {
+        for (record, end) in self.records.range(start..) {
             if bytes >= BATCH_BYTES || *end > offset {
                 break;
             }
             bytes += memory_of(record);
             records.push(record.clone());
         }
-        (is_probe_due || !records.is_empty())
-            .then_some(Batch { records, generation: self.generation })
+        let count = self.removed_count + (start + records.len()) as u64;
+        let end = BatchEnd { count, generation: self.generation };
+        (is_probe_due || !records.is_empty()).then_some(Batch { records, end })
     }
 
-    /// Returns the action that removes a batch, unless it is no longer the start of the queue.
-    pub fn removal<'a>(&self, batch: &'a Batch) -> Option<Action<'a>> {
-        let last = batch.records().last().filter(|_| batch.generation == self.generation);
-        last.map(|record| Action::Remove(record.id()))
+    /// Returns the ID for an [`Action::Remove`] of the records before `end`, if any are left.
+    pub fn last_id_before(&self, end: BatchEnd) -> Option<Vec<u8>> {
+        let (record, _) = &self.records[self.len_before(end).checked_sub(1)?];
+        Some(Record(record).id().to_vec())
+    }
+
+    /// Returns the number of records before `end`, or 0 if that is stale.
+    pub fn len_before(&self, end: BatchEnd) -> usize {
+        match end.generation == self.generation {
+            true => end.count.saturating_sub(self.removed_count) as usize,
+            false => 0,
+        }
+    }
+
+    /// Notes that delivery is not stalled.
+    pub fn record_progress(&mut self) {
+        self.progress_ms = monotonic_ms();
+    }
+
+    /// See [`ExpiryDelay::turn`].
+    pub(crate) fn expiry_turn(&mut self, uncommitted: Amount, retry_after_ms: u64) -> ExpiryTurn {
+        let queued = Amount { len: self.len() as u64, bytes: self.bytes as u64 };
+        self.expiry.turn(queued, uncommitted, retry_after_ms)
     }
 
     fn is_due(&self) -> bool {
@@ -416,14 +476,16 @@ impl Outbox {
     /// further drops too.
     fn ends_with_unsent_gap(&self) -> bool {
         self.records.back().is_some_and(|(last, _)| {
-            Record(last).is_gap() && self.bytes - memory_of(last) >= BATCH_BYTES
+            Record(last).is_gap()
+                && self.bytes - memory_of(last) >= UNCONFIRMED_BYTES_MAX + BATCH_BYTES
         })
     }
 
     fn remove_first(&mut self, count: usize) {
         self.bytes -= self.records.drain(..count).map(|(it, _)| memory_of(&it)).sum::<usize>();
         self.records.shrink_if_sparse();
-        (self.generation, self.progress_ms) = (self.generation + 1, monotonic_ms());
+        self.removed_count += count as u64;
+        self.record_progress();
     }
 }
 

@@ -36,16 +36,21 @@ impl<'a> Record<'a> {
             .then_some(Self(bytes))
     }
 
+    /// Encodes a `gap` in an empty buffer. `time_ms` is a Unix time.
+    pub fn gap(buffer: &'a mut Vec<u8>, time_ms: u64, reason: &str) -> Self {
+        RecordWriter::start(buffer, None, rand::random(), (time_ms, "gap"))
+            .field("reason", reason.as_bytes());
+        Self(buffer)
+    }
+
     /// Parses the result of [`Record::write_list`].
     pub fn parse_list(mut bytes: &'a [u8]) -> Option<Vec<Self>> {
         from_fn(|| (!bytes.is_empty()).then(|| Self::parse(take_string(&mut bytes)?))).collect()
     }
 
-    /// Encodes records for another node.
-    pub fn write_list(records: impl Iterator<Item = Self>) -> Vec<u8> {
-        let mut out = Vec::new();
-        records.for_each(|record| put_string(&mut out, &[record.0]));
-        out
+    /// Appends records for another node.
+    pub fn write_list(records: impl Iterator<Item = Self>, out: &mut Vec<u8>) {
+        records.for_each(|record| put_string(out, &[record.0]));
     }
 
     /// Returns the slot of the changed key, or `None` for a marker.
@@ -73,7 +78,7 @@ impl<'a> Record<'a> {
         self.0.len()
     }
 
-    pub(super) fn is_gap(self) -> bool {
+    pub fn is_gap(self) -> bool {
         self.slot().is_none() && self.value_at(2) == b"gap"
     }
 

@@ -148,6 +148,36 @@ impl Entries {
         self.nodes.range(..end).map(|(_, slot)| slot.live_count())
     }
 
+    /// Returns the number of entries from `id` on. It reads no stored node, and counts all entries
+    /// of one that extends to `id`.
+    pub fn count_from(&self, id: StreamId) -> u64 {
+        if id <= self.metadata.first_id {
+            return self.metadata.len;
+        }
+        let count =
+            |(first, slot): (StreamId, &NodeSlot)| match first >= id || slot.stored().is_some() {
+                true => slot.live_count(),
+                false => slot.node().offsets(first).filter(|(_, own)| *own >= id).count(),
+            };
+        self.slots(id, StreamId::MAX).map(count).sum::<usize>() as u64
+    }
+
+    /// Returns the last ID that a trim to `len_max` entries would remove, if any. With
+    /// `is_approximate`, that is the end of a node, and no node is read.
+    pub fn last_trimmed_id(&self, len_max: u64, is_approximate: bool) -> Option<StreamId> {
+        let (mut surplus, mut last) = (self.metadata.len.saturating_sub(len_max) as usize, None);
+        for (first, slot) in &self.nodes {
+            if surplus == 0 || is_approximate && slot.live_count() > surplus {
+                break;
+            } else if slot.live_count() > surplus {
+                return slot.node().offsets(*first).nth(surplus - 1).map(|(_, id)| id);
+            }
+            surplus -= slot.live_count();
+            last = Some((*first, slot));
+        }
+        last.map(|(first, slot)| slot.last_id(first))
+    }
+
     /// Returns the key of the node that contains `id`, or would contain it.
     fn node_key_for(&self, id: StreamId) -> Option<StreamId> {
         self.nodes.range(..=id).next_back().map(|(first, _)| *first)

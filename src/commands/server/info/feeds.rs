@@ -17,6 +17,7 @@ pub(super) fn feeds(out: &mut InfoWriter<'_>) {
         let FeedStats {
             dropped,
             appended,
+            gaps,
             trimmed,
             trimmed_unread,
             trimmed_pending,
@@ -29,13 +30,14 @@ pub(super) fn feeds(out: &mut InfoWriter<'_>) {
         let status = match is_defined(outbox) {
             _ if error.is_some() => "failing",
             true if outbox.is_stalled() => "stalled",
+            true if outbox.expiry.is_full() => "full",
             true => "ok",
             false => "undefined",
         };
         let line = format!(
             "db={},pending={},pending_bytes={},pending_age_ms={},dropped={dropped},\
              appended={appended},trimmed={trimmed},trimmed_unread={trimmed_unread},\
-             trimmed_pending={trimmed_pending},length={length},\
+             trimmed_pending={trimmed_pending},gaps={gaps},length={length},\
              lag={lag},lag_ms={lag_ms},status={status},stream={}",
             stream.db,
             outbox.len(),

@@ -6,7 +6,7 @@
 //! and segments in which nothing is due.
 use tsubame_config::KeyEvent;
 
-use crate::feed::BATCH_BYTES;
+use crate::feed::{BATCH_BYTES, ExpiryTurn};
 use crate::key::Key;
 use crate::keyspace::changes::hook::Change;
 use crate::keyspace::layout::db::TableId;
@@ -125,11 +125,12 @@ impl Keyspace<'_> {
         let (mut count, lazy) = (0, self.store.config.lazyfree_lazy_expire.get());
         for entry in removed {
             let key = Key::new(entry.key_bytes());
-            if self.is_in_other_transaction(key.id()) {
+            let turn = self.key_expiry_turn(db, &key);
+            if turn == ExpiryTurn::Delayed || self.is_in_other_transaction(key.id()) {
                 self.restore_entry(db, entry);
                 continue;
-            } else if self.effects.log.feed.len() > BATCH_BYTES {
-                // The records of a whole step may not fit in an outbox, so the next step continues here.
+            } else if turn == ExpiryTurn::AfterCommit || self.effects.log.feed.len() > BATCH_BYTES {
+                // The records of a whole step may not fit, so the next step continues here.
                 self.restore_entry(db, entry);
                 self.shard_mut(shard).expire_cursor.keys = start;
                 continue;

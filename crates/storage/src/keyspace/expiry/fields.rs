@@ -14,6 +14,7 @@ use tsubame_types::hash::Hash;
 use tsubame_types::set::Set;
 use tsubame_types::table::{DefragCursor, Table, hash_bytes};
 
+use crate::feed::ExpiryTurn;
 use crate::key::Key;
 use crate::keyspace::changes::hook::{Change, Removed};
 use crate::keyspace::layout::db::Db;
@@ -24,6 +25,9 @@ use crate::object::obj::{Obj, ObjType};
 /// Limits for one step: the hashes examined, and the fields examined per hash.
 const STEP_HASHES: usize = 20;
 const STEP_FIELDS: usize = 400;
+
+/// The fields of a hash that cannot expire yet are tried again after this time.
+const RETRY_MS: u64 = 1000;
 
 static HAS_BEEN_USED: AtomicBool = AtomicBool::new(false);
 static HAS_BEEN_USED_FOR_SETS: AtomicBool = AtomicBool::new(false);
@@ -336,11 +340,17 @@ impl Keyspace<'_> {
             || self.store.config.change_feed.may_cover(key.bytes)
                 && self.db_for_key(db, key).find(key).is_some_and(|entry| has_expired(&entry))
         {
-            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + 1000);
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + RETRY_MS);
             return;
         }
         if self.is_in_other_transaction(key.id()) {
             self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + 1);
+            return;
+        }
+        let turn = self.expiry_turn(db, key, &[KeyEvent::Hexpired, KeyEvent::Sexpired], RETRY_MS);
+        if turn != ExpiryTurn::Now {
+            let at = if turn == ExpiryTurn::Delayed { now_ms + RETRY_MS } else { now_ms };
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at);
             return;
         }
         self.before_document_write(db, key, None);

@@ -1,5 +1,6 @@
 //! Expiry of keys, hash fields and set members.
 
+mod delay;
 pub(super) mod expire;
 pub(super) mod fields;
 pub(super) mod recent_expiries;

@@ -1,5 +1,6 @@
 //! Expired keys whose values are cold, and are read for a change feed before the keys are deleted.
 
+use crate::feed::ExpiryTurn;
 use crate::key::Key;
 use crate::keyspace::store::Store;
 use crate::keyspace::view::Keyspace;
@@ -38,20 +39,20 @@ impl ColdExpiries {
 }
 
 impl Keyspace<'_> {
-    /// Returns `true` if deleting this expired key would block for a read. A command that only comes
-    /// across the key leaves it to active expiry.
+    /// Returns `true` if deleting this expired key would block for a read.
     pub fn expiry_needs_read(&self, key: &Key<'_>) -> bool {
         let entry = self.store.is_tiered().then(|| self.db_for_key(self.db, key).find(key));
         entry.flatten().is_some_and(|entry| self.must_load_for_expiry(self.db, key, &entry))
     }
 
-    /// Deletes a key of a batch that has been read. A key that has changed since then, or that is in
-    /// use, is left to the next sweep.
+    /// Deletes a key of a batch that has been read. A key that has changed since then, is in use
+    /// or must wait for its feed is left to the next sweep.
     pub fn expire_cold_key(&mut self, key: &Key<'_>, fetches: &mut Fetches) {
         let entry = self.db_for_key(self.db, key).find(key);
         let is_ready = entry.is_some_and(|entry| {
             entry.expires_at_ms().is_some_and(|at| at <= self.now_ms)
                 && entry.stub_location().is_some_and(|location| fetches.has(location))
+                && self.key_expiry_turn(self.db, key) == ExpiryTurn::Now
         });
         if is_ready && !self.is_locked(key.id()) && !self.store.importing.contains(key.slot) {
             // After a failed read, the feed omits the value.

@@ -1,0 +1,65 @@
+//! Measures how many expired keys the stream of a feed can take without a loss.
+
+use tsubame_base::sys::monotonic_ms;
+use tsubame_config::StreamLimits;
+use tsubame_storage::feed::{Amount, Room};
+use tsubame_storage::keyspace::{Key, Keyspace};
+
+use super::Server;
+use super::feed_stream::{FREE_DEVICE_PERCENT, find, oldest_needed, recent_size};
+use crate::memory_policy::usable_bytes;
+
+/// Expiry leaves 1/N of the limits of a stream for the entries of commands.
+const HEADROOM_DIVISOR: u64 = 8;
+
+/// Measures a stream that is not cold. Its shard must be latched.
+pub(super) fn update(server: &Server, ks: &Keyspace<'_>, key: &Key<'_>, limits: StreamLimits) {
+    let (db, outboxes) = (ks.db, &server.engine.store.outboxes);
+    let Some((stream, oldest)) = find(ks, key).and_then(|it| Some((it, oldest_needed(it)?))) else {
+        return outboxes.with(db, key.bytes, |outbox| outbox.expiry.disable());
+    };
+    let (size, len) = (recent_size(server, db, key, stream), stream.entries.count_from(oldest));
+    let bytes = u128::from(size.bytes) * u128::from(len) / u128::from(size.len.max(1));
+    let needed = Amount { len, bytes: u64::try_from(bytes).unwrap_or(u64::MAX) };
+    let (free_bytes, may_delay) = free_space(server, db, ks.now_ms);
+    let usable = |limit: u64| limit - limit / HEADROOM_DIVISOR;
+    let bytes = size.bytes.saturating_add_signed(free_bytes).min(usable(limits.bytes_max));
+    let allowed = Amount { len: usable(limits.len), bytes: bytes.max(usable(limits.bytes)) };
+    let part = |limit: u64| limit / HEADROOM_DIVISOR / server.worker_count() as u64;
+    let step = Amount { len: part(limits.len), bytes: part(limits.bytes) };
+    let room = Room { free: allowed.saturating_sub(needed), step };
+    outboxes.with(db, key.bytes, |outbox| {
+        outbox.expiry.update(room, oldest, monotonic_ms());
+        // Records that cannot be delivered would use up the room for good.
+        if !may_delay || outbox.error.is_some() {
+            outbox.expiry.lift();
+        }
+    });
+}
+
+/// Returns the bytes that expiry may borrow in a database, which can be negative. Also returns
+/// whether expired keys can stay without causing an eviction or a refused write.
+fn free_space(server: &Server, db: u16, now_ms: u64) -> (i64, bool) {
+    let (config, used) = (&server.config, server.memory_above(0));
+    let memory = (config.maxmemory.get(), used, &server.memory.limit_state);
+    let quota = (
+        config.database_limits.get(db).quota,
+        server.engine.store.totals.memory(db),
+        &server.databases.get(db).limit_state,
+    );
+    let (mut free_bytes, mut may_delay) = (i64::MAX, true);
+    if let Some(tiering) = &server.tiering {
+        let free = |percent| server.free_device_bytes(percent).unwrap_or(0);
+        // Entries reach the device some time after they are appended.
+        free_bytes = free(2 * FREE_DEVICE_PERCENT);
+        may_delay =
+            (free_bytes > 0 || free(FREE_DEVICE_PERCENT) > 0) && !tiering.is_exhausted(used);
+    }
+    let limits = server.tiering.is_none().then_some(memory).into_iter().chain([quota]);
+    for (limit, used, state) in limits.filter(|(limit, ..)| *limit > 0) {
+        let usable = i64::try_from(usable_bytes(limit)).unwrap_or(i64::MAX);
+        free_bytes = free_bytes.min(usable.saturating_sub_unsigned(used));
+        may_delay &= used <= limit && !state.is_overflowing(now_ms);
+    }
+    (free_bytes, may_delay)
+}

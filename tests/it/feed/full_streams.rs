@@ -1,0 +1,137 @@
+//! Active expiry waits for the consumers of a full stream.
+
+use std::time::{Duration, Instant};
+
+use super::{consume, entries, run};
+use crate::support::commands::{call, info, start};
+use crate::support::feed::stat;
+use crate::support::{Client, DEMOTE_ALL, Server, UNCOMPRESSED, wait_until};
+
+const THREADS: &[&str] = &["--threads", "2", "--hz", "100"];
+
+/// Runs `lines` with each number below `count` in place of `#`. What they make volatile then
+/// expires at once.
+fn expire_together(client: &mut Client, count: usize, lines: &str) {
+    run(client, "DEBUG SET-ACTIVE-EXPIRE 0");
+    (0..count).for_each(|n| run(client, &lines.replace('#', &n.to_string())));
+    run(client, "DEBUG SLEEP 0.002; DEBUG SET-ACTIVE-EXPIRE 1");
+}
+
+/// Returns a server with the group `g`, which its cron has seen.
+fn start_with_group(options: &[&str]) -> (Server, Client) {
+    let server = start(&[THREADS, UNCOMPRESSED, options].concat());
+    let mut client = server.client();
+    run(&mut client, "XGROUP CREATE feed g $ MKSTREAM; XADD feed * a 1");
+    wait_until("the cron has run", || stat(&mut client, "lag") == "1");
+    consume(&mut client, "g", 1);
+    (server, client)
+}
+
+fn wait_until_full(client: &mut Client) {
+    wait_until("the stream is full", || stat(client, "status") == "full");
+}
+
+#[track_caller]
+fn expect_all_expiries(client: &mut Client, count: usize) {
+    let mut received = Vec::new();
+    wait_until("all have arrived", || {
+        received.extend(consume(client, "g", 1000));
+        assert!(received.iter().all(|it| it.text("event") != "gap"), "entries were lost");
+        received.len() == count
+    });
+}
+
+#[test]
+fn matching_keys_wait_invisibly_while_others_expire() {
+    let (_server, mut client) =
+        start_with_group(&["--change-feed", "feed match=k* events=expired maxlen=80"]);
+    let client = &mut client;
+    expire_together(client, 500, "SET k# v PX 1");
+    wait_until_full(client);
+    let count = |client: &mut Client| call(client, "DBSIZE")[1..].parse::<u64>().expect("a number");
+    let before = count(client);
+    assert!(before > 420, "{before}");
+    expire_together(client, 100, "SET other# v PX 1");
+    wait_until("other keys have expired", || count(client) <= before);
+    assert_eq!(call(client, "SCAN 0 COUNT 10000"), r#"["0", ["feed"]]"#);
+    assert_eq!(call(client, "KEYS k*") + &call(client, "EXISTS k7"), "[]:0");
+    expect_all_expiries(client, 500);
+}
+
+#[test]
+fn expiry_waits_for_each_limit() {
+    let (fields, large) =
+        ("HSET k# a 1 b 2; HPEXPIRE k# 1 FIELDS 1 a", "SETRANGE k# 9000 x; PEXPIRE k# 1");
+    let feed = |limit| ["--change-feed", limit];
+    let (_server, mut client) = start_with_group(&feed("feed events=hexpired maxlen=80"));
+    expire_together(&mut client, 120, fields);
+    wait_until_full(&mut client);
+    expect_all_expiries(&mut client, 120);
+    let (_server, mut client) = start_with_group(&feed("feed events=expired maxbytes=1mb"));
+    expire_together(&mut client, 300, large);
+    wait_until_full(&mut client);
+    expect_all_expiries(&mut client, 300);
+}
+
+#[test]
+fn expiry_waits_from_the_start_of_the_server() {
+    for tier in [&[], DEMOTE_ALL] {
+        let feed = ["--change-feed", "feed events=expired maxlen=80", "--save", "3600 1"];
+        let options = [THREADS, &feed, tier].concat();
+        let mut server = start(&options);
+        let client = &mut server.client();
+        run(client, "XGROUP CREATE feed g $ MKSTREAM; DEBUG SET-ACTIVE-EXPIRE 0");
+        (0..300).for_each(|n| run(client, &format!("SET k{n} v PX 1")));
+        server.restart(&options);
+        wait_until_full(&mut server.client());
+        expect_all_expiries(&mut server.client(), 300);
+    }
+}
+
+/// The keys are compressed to almost nothing, but their entries are not.
+#[test]
+fn expiry_waits_for_free_memory() {
+    for limit in [["--maxmemory", "16mb"], ["--database-limits", "0 maxmemory 8mb"]] {
+        let feed = ["--change-feed", "feed events=expired"];
+        let (_server, mut client) = start_with_group(&[limit, feed].concat());
+        let client = &mut client;
+        run(client, "CONFIG SET string-compression yes; DEBUG SET-ACTIVE-EXPIRE 0");
+        (0..500).for_each(|n| run(client, &format!("SETRANGE k{n} 40000 x; PEXPIRE k{n} 1")));
+        run(client, "CONFIG SET string-compression no; DEBUG SET-ACTIVE-EXPIRE 1");
+        wait_until_full(client);
+        expect_all_expiries(client, 500);
+    }
+}
+
+#[test]
+fn delay_causes_no_refused_write_and_no_eviction() {
+    for limit in [
+        ["--maxmemory", "24mb", "--maxmemory-policy", "noeviction"],
+        ["--maxmemory", "24mb", "--maxmemory-policy", "allkeys-lru"],
+        ["--database-limits", "0 maxmemory 20mb", "--maxmemory-policy", "noeviction"],
+    ] {
+        let feed = ["--change-feed", "feed match=k* events=expired maxlen=8"];
+        let (_server, mut client) = start_with_group(&[&limit[..], &feed].concat());
+        let client = &mut client;
+        expire_together(client, 300, "SETRANGE k# 48000 x; PEXPIRE k# 1");
+        wait_until_full(client);
+        (0..350).for_each(|n| run(client, &format!("SETRANGE other{n} 48000 x")));
+        assert_eq!(info(client, "stats", "evicted_keys"), "0", "{limit:?}");
+        assert!(entries(client).iter().any(|it| it.text("reason") == "trimmed"), "{limit:?}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn expiry_continues_after_a_minute_without_progress() {
+    let (_server, mut client) =
+        start_with_group(&["--change-feed", "feed events=expired maxlen=8"]);
+    let (client, start) = (&mut client, Instant::now());
+    expire_together(client, 50, "SET k# v PX 1");
+    while call(client, "DBSIZE") != ":1" {
+        assert!(start.elapsed() < Duration::from_secs(90), "the keys are still waiting");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+    assert!(start.elapsed() > Duration::from_secs(59));
+    assert!(entries(client).iter().any(|it| it.text("reason") == "trimmed"));
+}
