@@ -32,6 +32,7 @@ pub(super) fn after_phase(
     plan: &Plan,
     deployment: &mut Deployment<'_>,
     history: &mut History,
+    archive: &mut feed::Archive,
     lost_after: Option<Instant>,
 ) {
     for server in &mut deployment.servers {
@@ -61,7 +62,7 @@ pub(super) fn after_phase(
     }
     check_writes(history, found, lost_after);
     if plan.has(Feature::Feed) {
-        feed::check(plan, deployment, &mut router);
+        feed::check(plan, deployment, &mut router, archive);
     }
     check_replicas(deployment);
     for node in deployment.primaries() {

@@ -71,7 +71,7 @@ fn run_seed(seed: u64) {
     let mut deployment = Deployment::start(&plan);
     workload::prefill_cache(&plan, &deployment.addresses());
     let mut operator = Operator::new(&plan, rng.random());
-    let mut history = History::default();
+    let (mut history, mut archive) = (History::default(), feed::Archive::default());
     // A slow machine gets more phases, so that no seed passes without a write.
     let (mut phase, mut checkpoint) = (0, None);
     while phase < PHASES || history.acknowledged() == 0 {
@@ -81,9 +81,9 @@ fn run_seed(seed: u64) {
         time_series::create(&plan, &deployment.addresses());
         search::create(&plan, &deployment.addresses(), phase == 0);
         deployment.prepare_for_load();
-        history.extend(run_phase(&plan, &mut deployment, &mut operator, rng));
+        history.extend(run_phase(&plan, &mut deployment, &mut operator, &mut archive, rng));
         let lost_after = operator.recover(&mut deployment);
-        checks::after_phase(&plan, &mut deployment, &mut history, lost_after);
+        checks::after_phase(&plan, &mut deployment, &mut history, &mut archive, lost_after);
         if plan.has(Feature::Backup) && phase == seed as usize % PHASES {
             checkpoint = Some(checks::backup_checkpoint(&deployment));
         }
@@ -120,6 +120,7 @@ fn run_phase(
     plan: &Plan,
     deployment: &mut Deployment<'_>,
     operator: &mut Operator<'_>,
+    archive: &mut feed::Archive,
     rng: &mut StdRng,
 ) -> History {
     let (addresses, is_done) = (deployment.addresses(), AtomicBool::new(false));
@@ -136,6 +137,7 @@ fn run_phase(
             })
         };
         let clients: Vec<_> = (0..CLIENTS).map(start).collect();
+        scope.spawn(|| archive.follow(plan, &addresses, &is_done));
         let operated =
             catch_unwind(AssertUnwindSafe(|| operator.run_phase(deployment, acknowledged)));
         is_done.store(true, Ordering::Relaxed);
