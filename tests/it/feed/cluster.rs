@@ -76,8 +76,8 @@ fn changes_reach_the_node_of_the_stream() {
 fn stalled_feed_and_lost_entries_are_reported() {
     let nodes = &start_nodes();
     let (writer, reader) = (&mut nodes[0].client(), &mut nodes[1].client());
-    let problems =
-        || finish(spawn(&format!("status {}", address(&nodes[0]))))["problems"].to_string();
+    let status = || finish(spawn(&format!("status {}", address(&nodes[0]))));
+    let problems = || status()["problems"].to_string();
     nodes.iter().for_each(|node| assert_eq!(define(&mut node.client(), "feed maxlen=3"), "+OK"));
     run(reader, "XGROUP CREATE feed g $ MKSTREAM; CLIENT PAUSE 60000 WRITE");
     (0..5).for_each(|_| run(writer, "INCR {b}n"));
@@ -86,11 +86,10 @@ fn stalled_feed_and_lost_entries_are_reported() {
     run(reader, "CLIENT UNPAUSE");
     wait_for_delivery(writer);
     wait_until("the stream is full", || stat(reader, "status") == "full");
-    let found = problems();
-    assert!(found.contains("feed is full") && found.contains("feed has lost entries"), "{found}");
+    assert!(problems().contains("feed is full"), "{}", problems());
     assert!(summarize(&consume(reader, "g", 9)).contains(&"trimmed".to_owned()));
-    run(reader, "CONFIG RESETSTAT");
     wait_until("the feed has no problem", || !problems().contains("feed"));
+    assert!(status()["feed_losses"].to_string().contains("trimmed_unread="), "{}", status());
 }
 
 /// The node timeout is too long to end the wait for the replica.

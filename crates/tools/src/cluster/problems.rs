@@ -373,7 +373,7 @@ impl Diagnosis<'_> {
     }
 
     fn check_feed(&mut self, member: &Member, feed: &FeedStats<'_>) {
-        let (address, FeedStats { stream, status, error, losses }) = (&member.address, feed);
+        let (address, FeedStats { stream, status, error, .. }) = (&member.address, feed);
         match *status {
             "failing" => self.add(
                 format!("{address} cannot deliver the change feed {stream}: {error}"),
@@ -389,17 +389,6 @@ impl Diagnosis<'_> {
                 "Start or add consumers, or delete unused groups. XINFO GROUPS shows their lag",
             ),
             _ => {}
-        }
-        let losses = losses.iter().filter(|(_, count)| *count > 0);
-        let losses = Vec::from_iter(losses.map(|(name, count)| format!("{name}={count}")));
-        if !losses.is_empty() {
-            self.add(
-                format!(
-                    "the change feed {stream} has lost entries on {address} ({})",
-                    losses.join(", ")
-                ),
-                "Check that the consumers have handled the gap, then run CONFIG RESETSTAT there",
-            );
         }
     }
 

@@ -7,7 +7,7 @@ use tsubame_storage::stats::human_bytes;
 use super::problems::{self, Problem};
 use super::{consistency, migrate, placement, zones};
 use crate::common::topology::{Cluster, Member};
-use crate::common::{Error, Result, Session};
+use crate::common::{Error, FeedStats, Result, Session};
 
 const COLUMNS: [&str; 9] =
     ["NODE", "ID", "ROLE", "SLOTS", "KEYS", "MEMORY", "OPS/S", "LAG", "ZONE"];
@@ -52,6 +52,10 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
                 .warn(format!("the shared configuration overrides {name} of {address}. {remedy}"));
         }
     }
+    // A loss is in the past, and the consumers have a gap, so it leaves the cluster healthy.
+    let losses = Vec::from_iter(members.iter().flat_map(|member| describe_feed_losses(member)));
+    losses.iter().for_each(|loss| report.say(&format!("Note: {loss}.")));
+    report.set("feed_losses", losses.into());
     let problems = problems::find(&cluster, &states).await?;
     for Problem { cause, remedy } in &problems {
         // The cause can end with the error of a server.
@@ -73,6 +77,16 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
         0 => Ok(()),
         count => Err(Error::Other(format!("the {unit} has {count} problem(s)"))),
     }
+}
+
+fn describe_feed_losses(member: &Member) -> impl Iterator<Item = String> {
+    member.info.feeds().filter_map(|FeedStats { stream, losses, .. }| {
+        let losses = losses.iter().filter(|(_, count)| *count > 0);
+        let counts = Vec::from_iter(losses.map(|(name, count)| format!("{name}={count}")));
+        let (address, counts) = (&member.address, counts.join(", "));
+        (!counts.is_empty())
+            .then(|| format!("the change feed {stream} has lost entries on {address} ({counts})"))
+    })
 }
 
 fn role(member: &Member) -> &'static str {
