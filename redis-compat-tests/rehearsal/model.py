@@ -54,7 +54,7 @@ class Promises:
         self.errors: dict[str, Periods] = {}
         # Writes in these periods may not have reached the replica that replaces a killed primary.
         self.unreplicated = Periods()
-        # A restore needs a target without a change feed, which misses the keys that expire by then.
+        # A flush and its restore, after which a change feed has a gap.
         self.uncaptured = Periods()
 
     def allow(self, pattern: str):
@@ -186,6 +186,11 @@ class FeedCopy:
 
     def apply(self, entry: bytes, fields: dict[str, str]) -> None:
         """Takes an entry of the stream. A consumer can read the same one again."""
+        # Undoing a flush brings back the keys that the copy has.
+        if "restore" in (fields.get("event"), fields.get("reason")):
+            require(self.promises.uncaptured.any_since(int(fields["time"]) / 1000),
+                    f"entry {entry} with {fields} does not come from a restore")
+            return
         require((fields.get("event"), fields.get("type")) in self.EVENTS,
                 f"unexpected entry {entry}: {fields}")
         if first := self.entries.get(fields["id"]):

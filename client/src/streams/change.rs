@@ -28,7 +28,7 @@ pub enum FeedEntry {
     Gap {
         /// Identifies the gap, like [`Change::id`].
         id: Bytes,
-        /// `trimmed`, `overflow`, `lost`, `swapdb`, `flush` or `undefined`.
+        /// `trimmed`, `overflow`, `lost`, `restore`, `swapdb`, `flush` or `undefined`.
         reason: String,
     },
 }

@@ -299,12 +299,12 @@ class Deployment:
         site.tsubame("backup verify", "nightly", expect="Verified", tls=False)
         target = Node(site, {"maxmemory": self.settings["maxmemory"] * self.SHARDS}).start()
         self.wait_until_ready(target)
+        target.configure("change-feed", Checkout.FEED)
         site.tsubame("backup restore", "nightly", "--to", target.address, expect="Restored")
         self.verify_catalog(self.endpoint_at("server", [target.port]))
         indexes = sorted(target.client.execute_command("FT._LIST"))
         require(indexes == ["cities", "documents"], f"the backup has the indexes {indexes}")
-        # A restore refuses a target that has a feed. The feed then continues the restored stream.
-        target.configure("change-feed", Checkout.FEED)
+        # The feed continues the restored stream.
         target.client.hset(Checkout.CARTS[0], "last", "restored")
         site.wait(f"the feed of {target} reaches the restored group", lambda: any(
             fields.get("f:last") == "restored" for _, fields in read_group(
@@ -326,16 +326,12 @@ class Deployment:
                 node.cli("flushall")
             self.wait_for_feed()
             self.run_on_key("xrange", Checkout.STREAM, "-", "+", expect="event\nflush")
-            # The target must have no feed, and no keys.
-            self.configure_feed("")
-            self.run_on_key("del", Checkout.STREAM)
             for node in self.primaries():
                 site.wait(f"{node} has uploaded that time", lambda: (
                     time.time() - node.info("backup")["backup_lag_seconds"] > before + 1))
             site.tsubame("backup list", self.backups, expect="can be restored", tls=False)
             site.tsubame("backup restore", self.backups, "--to", self.primary().address,
                          "--at", int(before * 1000), expect="Restored")
-            self.configure_feed(Checkout.FEED)
 
     @task()
     def run_undisturbed(self, until: float) -> None:

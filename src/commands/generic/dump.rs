@@ -245,6 +245,8 @@ struct RestoreOptions {
     replace: bool,
     /// An extension of Tsubame, with which MIGRATE moves the flag of BLESS.
     no_evict: bool,
+    /// An extension of Tsubame: if the key has already expired, change feeds report that.
+    reports_expiry: bool,
     is_absolute: bool,
     usage: Option<Usage>,
 }
@@ -258,6 +260,8 @@ fn parse_options(args: &Args<'_>) -> Result<RestoreOptions, CommandError> {
             options.replace = true;
         } else if args.is(index, "no-evict") {
             options.no_evict = true;
+        } else if args.is(index, "report-expiry") {
+            options.reports_expiry = true;
         } else if args.is(index, "absttl") {
             options.is_absolute = true;
         } else if args.is(index, "idletime")
@@ -345,6 +349,9 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         if cx.ks.delete(&key) {
             cx.ks.propagate_as_delete(&key);
         }
+        if options.reports_expiry {
+            cx.ks.capture_expired_entry(&key, &entry);
+        }
         cx.ks.stats.expired_keys.add(cx.identity().select(1, 0));
     } else {
         let has_member_ttls = matches!(entry.obj(), Some(Obj::Set(set)) if set.is_volatile());
@@ -387,9 +394,10 @@ fn propagate_restore(
     // The payload may have the backlens of an older server.
     let is_portable =
         is_portable && (server.propagates_for_redis_7() || !rdb::has_disputed_backlen(value));
-    let is_flag = |arg: &&[u8]| arg.eq_ignore_ascii_case(b"no-evict");
-    let has_flag = args.from(4).iter().any(|arg| is_flag(&arg));
-    if is_portable && !needs_option && !has_flag {
+    let is_flag = |arg: &[u8]| arg.eq_ignore_ascii_case(b"no-evict");
+    let is_extension = |arg: &[u8]| is_flag(arg) || arg.eq_ignore_ascii_case(b"report-expiry");
+    let has_flag = args.from(4).iter().any(is_flag);
+    if is_portable && !needs_option && !args.from(4).iter().any(is_extension) {
         return;
     }
     let mut fields_by_time = BTreeMap::<_, Vec<_>>::new();
@@ -412,7 +420,7 @@ fn propagate_restore(
         cx.ks.propagate_as(|cmd| {
             let cmd =
                 cmd.args(args.first(2).iter()).number(expires_at_ms.unwrap_or(0)).arg(payload);
-            let options = args.iter().skip(4).filter(|arg| !is_flag(arg));
+            let options = args.iter().skip(4).filter(|arg| !is_extension(arg));
             cmd.args(options)
                 .args(needs_option.then_some(&b"ABSTTL"[..]))
                 .args(added.iter().copied())

@@ -32,7 +32,9 @@ impl BackgroundWriter {
             if heeded.contains(flag) && holds() { flag } else { R::empty() }
         };
         R::of_server(server, now_ms) & heeded
-            | when(R::LOADING, &|| server.status.is_rejecting(RejectReason::Loading))
+            | when(R::LOADING, &|| {
+                server.status.is_rejecting(RejectReason::Loading) || server.config.replay_only.get()
+            })
             | when(R::IMPORT_MODE, &|| server.config.import_mode.get())
             | when(R::NO_LEASE, &|| server.data_admission() != Admission::Run)
             | when(R::FEW_COPIES, &|| server.strong().is_some_and(|it| it.lacks_copies()))

@@ -76,6 +76,7 @@ impl Storage {
     pub(crate) fn restore(&self, options: &str) -> Data {
         let target = start_target();
         self.succeed(format!("restore URL --to {} {options}", address(&target)).trim_end());
+        remove_gaps(&target);
         data(&[&target])
     }
 
@@ -97,6 +98,18 @@ impl Drop for Storage {
 
 /// For each database and key, the digest of its value and its expiry time.
 pub(crate) type Data = BTreeMap<(u32, String), String>;
+
+/// Removes the marker with which a restore ends each stream of the swarm's feeds.
+fn remove_gaps(server: &Server) {
+    let script = "for _, key in ipairs(redis.call('KEYS', 'feed:*')) do \
+        local last = redis.call('XREVRANGE', key, '+', '-', 'COUNT', 1)[1] \
+        assert(last[2][6] == 'gap' and last[2][8] == 'restore', key) \
+        redis.call('XDEL', key, last[1]) \
+        local info = redis.call('XINFO', 'STREAM', key) \
+        for n = 1, #info, 2 do \
+        if info[n] == 'entries-added' and info[n + 1] == 1 then redis.call('DEL', key) end end end";
+    assert_eq!(server.client().call(&["EVAL", script, "0"]), Reply::NullBulk);
+}
 
 fn start_target() -> Server {
     Server::start(&["--enable-debug-command", "yes"])

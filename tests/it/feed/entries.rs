@@ -6,7 +6,6 @@ use crate::support::commands::{assert_replies, call, start, wait_for_blocked};
 use crate::support::feed::{stat, wait_for_delivery};
 use crate::support::lock_holder::{Holder, park, read, start_server};
 use crate::support::{Client, DEMOTE_ALL, Server, wait_until};
-use crate::tools::import;
 
 const FEED: &[&str] = &["--change-feed", "feed"];
 
@@ -259,11 +258,4 @@ fn metrics_have_the_lag_of_the_slowest_group() {
     }
     run(client, "SET feed not-a-stream; DEL a");
     admin.wait_for_metric(r#"tsubame_feed_failing{db="db0",stream="feed"} 1"#);
-}
-
-#[test]
-fn import_refuses_a_target_with_a_feed() {
-    let (source, target) = (Server::start(&[]), Server::start(FEED));
-    run(&mut source.client(), "SET k v");
-    import::fail(&target, &source, "", "has a change feed");
 }

@@ -6,6 +6,7 @@ mod entries;
 mod flush;
 mod full_streams;
 mod limits;
+mod restore;
 mod tiering;
 
 use crate::support::Client;

@@ -27,8 +27,8 @@ const SETTINGS: &[(&str, &str)] = &[
     ("aof-load-truncated", "no"),
     // The tool reports the commands that fail.
     ("replica-on-unsupported-command", "skip"),
-    // This stops the timers of TEMPORARY search indexes.
-    ("min-replicas-to-write", "1"),
+    // The result must keep expired keys, undelivered records of feeds and TEMPORARY search indexes.
+    ("replay-only", "yes"),
     ("auto-aof-rewrite-percentage", "0"),
     ("proto-max-bulk-len", "1024gb"),
     ("loglevel", "warning"),

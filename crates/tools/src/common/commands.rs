@@ -4,7 +4,7 @@ use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_request};
 use tsubame_client::Client;
 
 /// The approximate size of a pipeline.
-const BATCH_BYTES: usize = 1 << 20;
+pub(crate) const BATCH_BYTES: usize = 1 << 20;
 
 /// Runs commands that are encoded in RESP. Stops after the first pipeline in which one fails.
 /// Calls `observe` with the name of each command before it is sent.

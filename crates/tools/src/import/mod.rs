@@ -11,6 +11,7 @@ mod compatibility;
 mod dump;
 mod export;
 mod feed;
+mod feed_streams;
 mod functions;
 mod indexes;
 mod losses;

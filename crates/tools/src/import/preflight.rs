@@ -4,6 +4,7 @@ use serde_json::json;
 use tsubame_base::sys::unix_ms;
 
 use super::feed::Notifications;
+use super::feed_streams::FeedStreams;
 use super::losses::Losses;
 use super::source::SourceSide;
 use super::survey::Survey;
@@ -90,11 +91,6 @@ pub(super) async fn check_ready(target: &Deployment) -> Result<Option<String>> {
         if node.info("persistence").await?.number("loading") == 1 {
             return Ok(Some(format!("{} is still loading its data", node.address)));
         }
-        // The feed would report each key as a change, and its stream may be among them.
-        if node.info("feeds").await?.feeds().next().is_some() {
-            let remedy = "Remove it, and define it again when the keys have arrived";
-            return Ok(Some(format!("{} has a change feed. {remedy}", node.address)));
-        }
     }
     indexes::check_timers(&target.primaries[0]).await
 }
@@ -114,7 +110,8 @@ async fn check_target(
     if target.primaries[0].info("server").await?.text("tsubame_version").is_empty() {
         return Ok(vec![format!("the target {to} is not a Tsubame server")]);
     }
-    let (keys, existing) = (source.key_count().await?, target.key_count().await?);
+    let keys = source.key_count().await?;
+    let existing = FeedStreams::of(target).await?.count_other_keys(target).await?;
     let mut problems = Vec::from_iter(check_ready(target).await?);
     if keys == 0 && existing > 0 {
         problems.push(format!("the source is empty, but the target has {existing} key(s)"));

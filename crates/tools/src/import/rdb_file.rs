@@ -70,7 +70,21 @@ pub(crate) struct Contents {
     pub(super) has_temporary_index: bool,
 }
 
+/// What a pass over the files takes of a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wanted {
+    Nothing,
+    /// What has not expired.
+    Live,
+    /// Also an expired key, field or member, unless the value is large.
+    All,
+}
+
+/// Takes the database and the name of a key.
+type Selection<'a> = &'a dyn Fn(u32, &[u8]) -> Wanted;
+
 struct Reader<'a> {
+    selection: Selection<'a>,
     source: &'a RdbFile,
     file: Rc<OpenFile>,
     parser: Parser<FileCursor>,
@@ -86,42 +100,76 @@ impl KeySource for [RdbFile] {
 
     async fn read_keys(
         &self,
-        mut process: impl AsyncFnMut(u32, Vec<SourceKey>) -> Result<()>,
+        process: impl AsyncFnMut(u32, Vec<SourceKey>) -> Result<()>,
     ) -> Result<Contents> {
-        let (mut contents, mut seen) = (Contents::default(), HashSet::new());
-        // The parts of a backup have no slot in common, but files from the command line may.
-        let may_overlap = self.len() > 1 && self[0].slots.is_none();
-        for file in self {
-            let mut reader = Reader::open(file, &mut contents)?;
-            let (mut batch, mut bytes, mut database) = (Vec::new(), 0, 0);
-            while let Some((name, dump)) = reader.next().await.map_err(|it| reader.error(&it))? {
-                if may_overlap && !seen.insert(xxh3_128_with_seed(&name, reader.database.into())) {
-                    return Err(Error::Other(format!(
-                        "the key \"{}\" is in {} and in an earlier file. Pass one file per shard",
-                        name.escape_ascii(),
-                        file.name
-                    )));
-                }
-                if database != reader.database && !batch.is_empty() {
-                    process(database, take(&mut batch)).await?;
-                }
-                database = reader.database;
-                bytes += match &dump.form {
-                    Form::Small(payload) => name.len() as u64 + payload.len(),
-                    // A stored value must be used before the next one is read.
-                    _ => BATCH_BYTES,
-                };
-                batch.push(SourceKey::new(&name, State::Present(dump), None));
-                if batch.len() >= BATCH_KEYS || bytes >= BATCH_BYTES {
-                    process(database, take(&mut batch)).await?;
-                    bytes = 0;
-                }
+        read_selected(self, &|_, _| Wanted::Live, process).await
+    }
+}
+
+/// Like [`KeySource::read_keys`], for the keys that `selection` wants.
+pub(super) async fn read_selected(
+    files: &[RdbFile],
+    selection: Selection<'_>,
+    mut process: impl AsyncFnMut(u32, Vec<SourceKey>) -> Result<()>,
+) -> Result<Contents> {
+    let (mut contents, mut seen) = (Contents::default(), HashSet::new());
+    // The parts of a backup have no slot in common, but files from the command line may.
+    let may_overlap = files.len() > 1 && files[0].slots.is_none();
+    for file in files {
+        let mut reader = Reader::open(file, selection, &mut contents)?;
+        let (mut batch, mut bytes, mut database) = (Vec::new(), 0, 0);
+        while let Some((name, dump)) = reader.next().await.map_err(|it| reader.error(&it))? {
+            if may_overlap && !seen.insert(xxh3_128_with_seed(&name, reader.database.into())) {
+                return Err(Error::Other(format!(
+                    "the key \"{}\" is in {} and in an earlier file. Pass one file per shard",
+                    name.escape_ascii(),
+                    file.name
+                )));
             }
-            if !batch.is_empty() {
-                process(database, batch).await?;
+            if database != reader.database && !batch.is_empty() {
+                process(database, take(&mut batch)).await?;
+            }
+            database = reader.database;
+            bytes += match &dump.form {
+                Form::Small(payload) => name.len() as u64 + payload.len(),
+                // A stored value must be used before the next one is read.
+                _ => BATCH_BYTES,
+            };
+            batch.push(SourceKey::new(&name, State::Present(dump), None));
+            if batch.len() >= BATCH_KEYS || bytes >= BATCH_BYTES {
+                process(database, take(&mut batch)).await?;
+                bytes = 0;
             }
         }
-        Ok(contents)
+        if !batch.is_empty() {
+            process(database, batch).await?;
+        }
+    }
+    Ok(contents)
+}
+
+impl RdbFile {
+    /// Returns the encoded messages for the outboxes of change feeds, which precede the keys.
+    pub(super) fn feed_messages(&self) -> Result<impl Iterator<Item = Result<Vec<u8>>>> {
+        let mut parser = self.open()?.parser();
+        Ok(std::iter::from_fn(move || {
+            loop {
+                match parser.next() {
+                    Ok(Item::Extension(RdbExtension::Feed, message)) => return Some(Ok(message)),
+                    Ok(Item::Key(_) | Item::End) => return None,
+                    Ok(_) => {}
+                    Err(error) => {
+                        let text = format!("cannot restore {}: {error}", self.name);
+                        return Some(Err(Error::Other(text)));
+                    }
+                }
+            }
+        }))
+    }
+
+    fn open(&self) -> Result<OpenFile> {
+        let fail = |error| Error::Other(format!("{}: {error}", self.path.display()));
+        File::open(&self.path).map(OpenFile::new).map_err(fail)
     }
 }
 
@@ -178,11 +226,14 @@ impl Contents {
 }
 
 impl<'a> Reader<'a> {
-    fn open(source: &'a RdbFile, contents: &'a mut Contents) -> Result<Self> {
-        let fail = |error| Error::Other(format!("{}: {error}", source.path.display()));
-        let file = Rc::new(OpenFile::new(File::open(&source.path).map_err(fail)?));
+    fn open(
+        source: &'a RdbFile,
+        selection: Selection<'a>,
+        contents: &'a mut Contents,
+    ) -> Result<Self> {
+        let file = Rc::new(source.open()?);
         let slots = source.slots.clone().unwrap_or_else(|| (0..SLOTS).collect());
-        Ok(Self { source, parser: file.parser(), file, slots, database: 0, contents })
+        Ok(Self { selection, source, parser: file.parser(), file, slots, database: 0, contents })
     }
 
     fn error(&self, cause: &Cause) -> Error {
@@ -207,11 +258,12 @@ impl<'a> Reader<'a> {
                         self.contents.modules.insert("key metadata".to_owned());
                     }
                     let (name, expires_at_ms) = (Key::from(record.key()?), record.expires_at_ms);
-                    if !self.slots.contains(Slot::of(&name).get()) {
+                    let wanted = (self.selection)(self.database, &name);
+                    if wanted == Wanted::Nothing || !self.slots.contains(Slot::of(&name).get()) {
                         continue;
                     }
                     let is_blessed = record.is_blessed();
-                    let value = self.read_value(&name, record, position).await;
+                    let value = self.read_value(&name, record, position, wanted).await;
                     if let Some(dump) = value.map_err(|error| in_key(&*error, &name))? {
                         return Ok(Some((name, Dump { expires_at_ms, is_blessed, ..dump })));
                     }
@@ -254,7 +306,7 @@ impl<'a> Reader<'a> {
                     return Err("it continues after the snapshot, as an AOF does".into());
                 }
                 Item::End => return Ok(None),
-                // A client cannot add records to the outbox of a change feed.
+                // See `RdbFile::feed_messages`.
                 Item::Extension(RdbExtension::Feed, _) => {}
                 Item::Extension(
                     RdbExtension::SearchGraph
@@ -280,16 +332,18 @@ impl<'a> Reader<'a> {
         Ok(!rest.is_empty() && !is_marker)
     }
 
-    /// Returns `None` for a value that is empty or has expired.
+    /// Returns `None` for a value that is empty, or that has expired and is not `wanted` then.
     async fn read_value(
         &mut self,
         name: &Key,
         mut record: Record,
         position: u64,
+        wanted: Wanted,
     ) -> Result<Option<Dump>, Cause> {
         let (now_ms, is_split) = (unix_ms(), self.parser.is_split(&record));
-        if record.expires_at_ms.is_some_and(|time_ms| time_ms <= now_ms) {
-            self.contents.expired += 1;
+        let has_expired = record.expires_at_ms.is_some_and(|time_ms| time_ms <= now_ms);
+        self.contents.expired += u64::from(has_expired);
+        if has_expired && (is_split || wanted != Wanted::All) {
             return Ok(None);
         }
         if is_split {
@@ -299,11 +353,14 @@ impl<'a> Reader<'a> {
             let (parser, start) = self.file.record_at(position)?;
             record = parser.borrow_mut().complete(start)?;
         }
-        let decoded = record.decode(&LIMITS, now_ms)?;
+        let decoded = record.decode(&LIMITS, if wanted == Wanted::All { 0 } else { now_ms })?;
         self.contents.expired += u64::from(matches!(decoded, Decoded::Expired));
         let Decoded::Entry(entry) = decoded else { return Ok(None) };
         let payload = Bytes::from(rdb::dump(&ENCODER, entry.value())?);
         // Compression can hide the size of a value.
+        if has_expired && payload.len() > LARGE_BYTES {
+            return Ok(None);
+        }
         if !is_split
             && record.type_name() != "string"
             && payload.len() > LARGE_BYTES

@@ -1,5 +1,6 @@
 //! Imports RDB files into an empty target, for `tsubame backup restore`. The files do not change, so
-//! one pass is enough. No key is ever replaced, and only a cache can lose one.
+//! one pass is enough. Only the stream of a change feed is ever replaced, and only a cache can lose a
+//! key.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +9,10 @@ use tsubame_storage::keyspace::ValueRef;
 use tsubame_storage::rdb;
 use tsubame_storage::stats::human_bytes;
 
+use super::feed_streams::{self, FeedStreams};
 use super::losses::Losses;
-use super::rdb_file::{Contents, ENCODER, RdbFile};
-use super::source::KeySource;
+use super::rdb_file::{Contents, ENCODER, RdbFile, Wanted, read_selected};
+use super::source::SourceKey;
 use super::survey::Survey;
 use super::target::{self, ExistingKeys, Target, write_error};
 use super::{functions, indexes, preflight};
@@ -27,6 +29,8 @@ pub(crate) struct Restore {
     files: Vec<RdbFile>,
     target: Deployment,
     databases: BTreeMap<u32, Target>,
+    /// The streams of the feeds of both sides.
+    streams: FeedStreams,
 }
 
 impl Restore {
@@ -34,7 +38,7 @@ impl Restore {
     pub(crate) async fn connect(session: &Session, address: &str) -> Result<Deployment> {
         let target = Deployment::connect(session.connector.clone(), address).await?;
         preflight::fail_with(preflight::check_ready(&target).await?)?;
-        match target.key_count().await? {
+        match FeedStreams::of(&target).await?.count_other_keys(&target).await? {
             0 => Ok(target),
             keys => Err(Error::Other(format!(
                 "the target {address} is not empty: it has {keys} key(s). Restore into an empty \
@@ -55,11 +59,20 @@ impl Restore {
         let (survey, contents) = Survey::read(&files[..], &losses, |_| {}).await?;
         let (target, mut databases) = (Self::connect(session, address).await?, BTreeMap::new());
         preflight::fail_with(survey.check_space(report, &target).await?)?;
-        for &number in &survey.databases {
-            let database = Target::connect(&target, number, true, ExistingKeys::Refuse).await?;
+        let defined = FeedStreams::of(&target).await?;
+        let streams = FeedStreams::of_files(&files)?.union(&defined);
+        for number in &survey.databases | &streams.iter().map(|it| it.0).collect() {
+            let mut database = match Target::connect(&target, number, true, ExistingKeys::Refuse)
+                .await
+            {
+                Err(Error::NoDatabase { .. }) if !survey.databases.contains(&number) => continue,
+                result => result?,
+            };
+            database.reports_expiries = defined.iter().any(|it| it.0 == number);
             databases.insert(number, database);
         }
-        let mut this = Self { key_count: survey.key_count(), contents, files, target, databases };
+        let key_count = survey.key_count();
+        let mut this = Self { key_count, contents, files, target, databases, streams };
         this.check_requests().await?;
         this.find_losses(&losses).await?;
         preflight::fail_with(losses.end_preflight())?;
@@ -88,17 +101,24 @@ impl Restore {
             indexes::call::<()>(node, &name, &args).await?;
         }
         let (progress, mut count) = (report.progress("Restoring keys", self.key_count), 0);
-        let copy = self.files.read_keys(async |number, keys| {
+        let write = async |number, keys: Vec<SourceKey>| {
             let changed = || Error::Other("a file changed during the restore".to_owned());
             progress.inc(keys.len() as u64);
             let database = self.databases.get(&number).ok_or_else(changed)?;
-            let problems = database.update(None, &keys, false).await?;
+            let mut problems = Vec::new();
+            if keys.first().is_some_and(|key| self.streams.contains(number, &key.name)) {
+                for stream in keys {
+                    problems.extend(feed_streams::replace(database, stream).await?);
+                }
+            } else {
+                problems = database.update(None, &keys, false).await?;
+            }
             let room = WARNINGS_MAX.saturating_sub(count);
             count += problems.len();
             problems.into_iter().take(room).for_each(|problem| report.warn(problem));
             Ok(())
-        });
-        let result = copy.await.map(|_| count);
+        };
+        let result = self.copy_keys(report, write).await.map(|()| count);
         progress.finish();
         // A failover or an eviction is the cause of any other failure.
         target::check_no_loss(&self.target, evictions).await?;
@@ -106,6 +126,38 @@ impl Restore {
             database.report_evictions(report).await?;
         }
         result
+    }
+
+    /// Passes the streams of feeds to `write` before the other keys, whose entries must follow those
+    /// of the backup.
+    async fn copy_keys(
+        &self,
+        report: &Report,
+        mut write: impl AsyncFnMut(u32, Vec<SourceKey>) -> Result<()>,
+    ) -> Result<()> {
+        let streams = self.streams.iter().filter_map(|it| Some((self.databases.get(&it.0)?, it)));
+        if !self.streams.is_empty() {
+            let wanted = |number, key: &[u8]| match self.streams.contains(number, key) {
+                true => Wanted::Live,
+                false => Wanted::Nothing,
+            };
+            read_selected(&self.files, &wanted, &mut write).await?;
+        }
+        for (database, stream) in streams.clone() {
+            for file in &self.files {
+                feed_streams::append_records(report, file, database, stream).await?;
+            }
+        }
+        let wanted = |number, key: &[u8]| match self.databases.get(&number) {
+            _ if self.streams.contains(number, key) => Wanted::Nothing,
+            Some(database) if database.reports_expiries => Wanted::All,
+            _ => Wanted::Live,
+        };
+        read_selected(&self.files, &wanted, write).await?;
+        for (database, (_, name)) in streams {
+            feed_streams::append_gap(report, database, name).await?;
+        }
+        Ok(())
     }
 
     /// Fails if the target, which may be Valkey, would refuse a command, a type or the largest key.
@@ -139,7 +191,10 @@ impl Restore {
         // A backup may have only keys that are restored in pieces.
         let string = rdb::dump(&ENCODER, ValueRef::Int(0)).expect("every format has strings");
         for (name, payload) in contents.smallest.values().chain([&(key.clone(), string.into())]) {
-            database.probe(name, payload).await.map_err(|error| {
+            // The stream of a feed may exist already.
+            let is_stream = self.streams.iter().any(|it| it.1 == name);
+            let key = if is_stream { feed_streams::staging_key(name) } else { name.clone() };
+            database.probe(&key, payload).await.map_err(|error| {
                 let is_old = error.to_string().contains("payload version");
                 let hint = if is_old { ". The target must be Tsubame or Valkey 9" } else { "" };
                 write_error(name, &format!("{error}{hint}"))

@@ -9,13 +9,14 @@ use tsubame_base::sys::unix_ms;
 use tsubame_client::{Client, Value};
 use tsubame_storage::aof::commands::{RecordWriter, References};
 use tsubame_storage::keyspace::value::Digest;
+use tsubame_storage::oplog::write_command;
 use tsubame_storage::rdb::{self, Item};
 
-use super::Key;
 use super::dump::{Dump, Form, LIMITS, is_same_value};
 use super::export::{self, EXPIRY_MARGIN_MS, ElementTtls, ExportError};
 use super::payloads::{Payload, PayloadClient};
 use super::source::{Source, SourceKey, State, is_missing, memory_usage};
+use super::{Key, feed_streams};
 use crate::common::commands::run_commands;
 use crate::common::{Deployment, Error, Node, Report, Result};
 
@@ -40,6 +41,8 @@ pub(super) struct Target {
     /// Valkey lacks `DUMP-DIGEST`.
     has_digests: bool,
     had_blessed_keys: bool,
+    /// A key that has expired is not created, but the change feeds of the target report it.
+    pub(super) reports_expiries: bool,
     /// The most times that the target can have run each write command, by its lowercase name.
     sent: RefCell<BTreeMap<String, u64>>,
 }
@@ -83,6 +86,7 @@ impl Target {
                 .text("tsubame_version")
                 .is_empty(),
             had_blessed_keys: side.sum("stats", |it| it.number("blessed_keys")).await? > 0,
+            reports_expiries: false,
             sent: RefCell::default(),
         })
     }
@@ -152,7 +156,15 @@ impl Target {
         result
     }
 
-    async fn run(&self, commands: &mut [u8]) -> Result<(), tsubame_client::Error> {
+    /// Runs one write command.
+    pub(super) async fn call(&self, args: &[&[u8]]) -> Result<(), tsubame_client::Error> {
+        let mut command = Vec::new();
+        write_command(&mut command, args.iter().copied());
+        self.run(&mut command).await
+    }
+
+    /// Runs write commands that are encoded in RESP.
+    pub(super) async fn run(&self, commands: &mut [u8]) -> Result<(), tsubame_client::Error> {
         let client = &self.client;
         self.counted(async |report| run_commands(client, commands, |it| report(it, 1)).await).await
     }
@@ -339,6 +351,9 @@ impl Target {
                         // A later BLESS could come too late.
                         request = request.arg("NO-EVICT");
                     }
+                    if self.reports_expiries && dump.expires_at_ms.is_some() {
+                        request = request.arg("REPORT-EXPIRY");
+                    }
                     if replaces { request.arg("REPLACE").idempotent() } else { request }
                 }
                 _ if replaces => unlink(name),
@@ -410,13 +425,13 @@ impl Target {
             }
             Form::Stored(value) => {
                 for commands in value.commands()? {
-                    self.run(&mut commands?).await?;
+                    self.run(&mut feed_streams::redirect(commands?, name)).await?;
                 }
                 return Ok(());
             }
             Form::Commands(export) => {
                 for commands in export.commands.chunks()? {
-                    self.run(&mut commands?).await?;
+                    self.run(&mut feed_streams::redirect(commands?, name)).await?;
                 }
             }
         }

@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 
 use super::activity::{Activity, writes_between};
 use super::feed::{Feed, SETTING};
+use super::feed_streams::{self, FeedStreams};
 use super::losses::Losses;
 use super::preflight::fail_with;
 use super::rules::LinkedSeries;
@@ -38,6 +39,8 @@ pub(super) struct Transfer<'a> {
     target: &'a Deployment,
     losses: &'a Losses<'a>,
     feed: Feed,
+    /// The streams of the change feeds of both sides. Passes skip them.
+    streams: FeedStreams,
     targets: RefCell<BTreeMap<u32, Rc<Target>>>,
     linked_series: RefCell<LinkedSeries>,
     /// The target's evictions outside caches at the start.
@@ -79,6 +82,7 @@ impl<'a> Transfer<'a> {
             target,
             losses,
             feed: Feed::new(&source.deployment.primaries, (commands.acl_catalog)()),
+            streams: FeedStreams::default(),
             targets: RefCell::default(),
             linked_series: RefCell::default(),
             evictions: 0,
@@ -93,6 +97,8 @@ impl<'a> Transfer<'a> {
     pub(super) async fn run(mut self, interrupt: &Interrupt) -> Result<()> {
         let report = &self.session.report;
         self.evictions = interrupt.or(count_evictions(self.target)).await?;
+        let streams = interrupt.or(FeedStreams::of(&self.source.deployment)).await?;
+        self.streams = streams.union(&interrupt.or(FeedStreams::of(self.target)).await?);
         self.target_calls = interrupt.or(self.target.calls()).await?;
         let result = match self.args.follow {
             true => self.follow(interrupt).await,
@@ -109,6 +115,7 @@ impl<'a> Transfer<'a> {
             Err(cause @ Error::Other(_)) => return Err(cause),
             check => result.and(check)?,
         }
+        interrupt.or(self.append_gaps()).await?;
         interrupt.or(indexes::wait_until_built(self.target)).await?;
         for database in self.targets.take().values() {
             interrupt.or(database.report_evictions(report)).await?;
@@ -133,12 +140,16 @@ impl<'a> Transfer<'a> {
     }
 
     /// Returns `true` if both sides have the same number of keys without an expiry time, outside
-    /// the caches of the target.
+    /// the caches of the target and besides the streams of feeds.
     async fn has_equal_counts(&self) -> Result<bool> {
         let is_kept = |db: &u32| self.targets.borrow().get(db).is_none_or(|it| !it.is_cache());
         let count =
             |it: &Info| it.databases().filter(is_kept).map(|db| it.lasting_key_count(db)).sum();
-        let lasting = async |side: &Deployment| side.sum("keyspace", count).await;
+        let lasting = async |side: &Deployment| -> Result<u64> {
+            let streams = self.streams.find_in(side).await?;
+            let streams = streams.iter().filter(|it| is_kept(&it.0)).count() as u64;
+            Ok(side.sum("keyspace", count).await?.saturating_sub(streams))
+        };
         Ok(lasting(&self.source.deployment).await? == lasting(self.target).await?)
     }
 
@@ -225,12 +236,13 @@ impl<'a> Transfer<'a> {
         self.complete(&before).await?.then_some(()).ok_or_else(still_writing)
     }
 
-    /// Copies the functions and the search indexes. Returns `true` if the source has received no write
-    /// since `before`.
+    /// Copies the functions, the search indexes and the streams of feeds. Returns `true` if the source
+    /// has received no write since `before`.
     async fn complete(&self, before: &Activity) -> Result<bool> {
         let source = &self.source.deployment;
         functions::copy(source, self.target, self.args.replace, self.losses).await?;
         self.copy_indexes().await?;
+        self.copy_streams().await?;
         tokio::time::sleep(QUIET_TIME.saturating_sub(before.time.elapsed())).await;
         let now = self.activity().await?;
         if now.is_blind() {
@@ -247,9 +259,37 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
+    /// Replaces what the feeds of the target have reported so far by the streams of the source.
+    async fn copy_streams(&self) -> Result<()> {
+        for (number, name) in self.streams.find_in(&self.source.deployment).await? {
+            let source = self.source.database(*number).await?;
+            let keys = source.read(&mut source.divide(vec![name.clone()]).await).await?;
+            self.losses.update(*number, &keys)?;
+            for stream in keys {
+                if let State::Replaced = stream.state {
+                    self.has_skipped_keys.set(true);
+                }
+                fail_with(feed_streams::replace(&*self.database(*number).await?, stream).await?)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks that the streams may lack the last expiries and the undelivered records of the source.
+    async fn append_gaps(&self) -> Result<()> {
+        for (number, name) in self.streams.iter() {
+            match self.database(*number).await {
+                Err(Error::NoDatabase { .. }) => {}
+                target => feed_streams::append_gap(&self.session.report, &*target?, name).await?,
+            }
+        }
+        Ok(())
+    }
+
     /// Makes a pass over all keys. Returns the activity before it.
     async fn copy_all(&self) -> Result<Activity> {
-        let (before, had_keys) = (self.activity().await?, self.target.key_count().await? > 0);
+        let before = self.activity().await?;
+        let had_keys = self.streams.count_other_keys(self.target).await? > 0;
         // Another client may have written to the target since the preflight.
         if had_keys && !self.args.replace && self.targets.borrow().is_empty() {
             return Err(Error::Other("the target is no longer empty".to_owned()));
@@ -324,8 +364,9 @@ impl<'a> Transfer<'a> {
                 result => Some(result?),
             };
             let target = self.database(number).await?;
-            scan(&target.client, None, async |batch| {
+            scan(&target.client, None, async |mut batch| {
                 progress.inc(batch.len() as u64);
+                batch.retain(|key| !self.streams.contains(number, key));
                 if let Some(source) = &source {
                     self.send(jobs, number, source.find_missing(batch).await, false).await?;
                 } else {
@@ -366,9 +407,10 @@ impl<'a> Transfer<'a> {
         &self,
         jobs: &Jobs<'a>,
         number: u32,
-        keys: Vec<Key>,
+        mut keys: Vec<Key>,
         compares_first: bool,
     ) -> Result<(u64, BTreeSet<Key>)> {
+        keys.retain(|key| !self.streams.contains(number, key));
         let (mut count, mut linked) = (0, BTreeSet::new());
         let mut parts = self.source.database(number).await?.divide(keys).await;
         while !parts.is_empty() {
@@ -420,7 +462,8 @@ impl<'a> Transfer<'a> {
         for (name, count) in writes_between(&self.target_calls, &calls, catalog) {
             // These change no keys. Nodes also send definitions of indexes to each other.
             let is_definition = name.starts_with("ft.") && !name.starts_with("ft.sug");
-            if name != "function|restore" && !is_definition {
+            // They deliver the records of change feeds in the same way.
+            if !["function|restore", "xadd-records"].contains(&name) && !is_definition {
                 let command = name.split_once('|').map_or(name, |(parent, _)| parent);
                 *counts.entry(command).or_default() += count;
             }

@@ -5,7 +5,7 @@ use tsubame_types::blob::Field;
 use tsubame_types::hash::Hash;
 
 use super::hook::{Change, Removed};
-use crate::feed::{Message, RecordWriter, StreamName};
+use crate::feed::{Message, RecordWriter, STAGING_PREFIX, StreamName};
 use crate::key::Key;
 use crate::keyspace::view::Keyspace;
 use crate::object::entry::Entry;
@@ -77,6 +77,13 @@ impl Keyspace<'_> {
             self.push_record((stream.db, &stream.key), None, "gap", |_, record| {
                 record.field("reason", reason.as_bytes())
             });
+        }
+    }
+
+    /// Reports the expiry of an entry that has not been stored, because its time has passed.
+    pub fn capture_expired_entry(&mut self, key: &Key<'_>, entry: &Entry) {
+        if self.store.config.change_feed.may_cover(key.bytes) {
+            self.capture_for_feeds(key, KeyEvent::Expired, Contents::Removed(entry));
         }
     }
 
@@ -157,7 +164,7 @@ impl Keyspace<'_> {
     #[inline(never)]
     fn capture_for_feeds(&mut self, key: &Key<'_>, event: KeyEvent, what: Contents<'_>) {
         // The new owner of a slot has the same keys, and reports their expiry.
-        if self.store.pending_deletion.contains(key.slot) {
+        if self.store.pending_deletion.contains(key.slot) || key.bytes.starts_with(STAGING_PREFIX) {
             return;
         } else if let Contents::Removed(entry) = what {
             self.capture_unswept_fields(key, entry);
