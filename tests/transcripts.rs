@@ -236,9 +236,10 @@ fn change_feed_reports_every_change() {
     let files = "array bitmap-later hash json modules-later overwrites probabilistic redis-later \
                  set-ttl sorted-set-later time-series valkey-later vector-set";
     let mut faults = Vec::new();
-    for file in files.split(' ') {
+    let partial = ["hash", "overwrites", "redis-later"].map(|file| (file, Auditor::CHANGED));
+    for (file, values) in files.split(' ').map(|file| (file, &[][..])).chain(partial) {
         let path = format!("{}/tests/transcripts/{file}.txt", env!("CARGO_MANIFEST_DIR"));
-        let server = Server::start(Auditor::OPTIONS);
+        let server = Server::start(&[Auditor::OPTIONS, values].concat());
         let (mut client, mut auditor) = (server.client(), Auditor::new(&server));
         for Exchange { command, .. } in parse_transcript(&std::fs::read_to_string(path).unwrap()) {
             client.call(&split_args(command.trim_start_matches(['=', '~'])));

@@ -16,7 +16,8 @@ from topology import wait_until
 from . import PREFIX, STREAM
 from .workload import TAGS, Workload
 
-OPTIONS = ("--threads", "2", "--change-feed", f"{STREAM} match={PREFIX}* maxbytes=1gb",
+OPTIONS = ("--threads", "2",
+           "--change-feed", f"{STREAM} match={PREFIX}* values=whole maxbytes=1gb",
            "--appendonly", "yes", "--repl-diskless-sync-delay", "0")
 # The writer does not wait for a node that is down, so that it keeps writing to the others.
 NO_RETRY = {"retry": Retry(NoBackoff(), 0)}

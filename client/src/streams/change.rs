@@ -49,7 +49,8 @@ pub struct Change {
     pub value_type: Option<String>,
     /// The expiry time of the key, if it has one.
     pub expires: Option<SystemTime>,
-    /// The new value. For `del`, `expired`, `evicted` and `hexpired`, it is what was removed.
+    /// The new value. For `del`, `expired`, `evicted`, `hexpired` and `sexpired`, it is what was
+    /// removed.
     pub value: ChangeValue,
 }
 
@@ -61,9 +62,19 @@ pub enum ChangeValue {
     String(Bytes),
     /// The names and values of the fields of a hash.
     Hash(Vec<(Bytes, Bytes)>),
+    /// A change within a hash, whose other fields are as before.
+    HashChanges {
+        /// The names and new values of the changed fields.
+        changed: Vec<(Bytes, Bytes)>,
+        /// The names of the removed fields.
+        removed: Vec<Bytes>,
+    },
+    /// The members of a set that have expired.
+    Members(Vec<Bytes>),
     /// The text of a JSON document.
     Json(String),
-    /// Why the entry lacks the value: `type`, `size` (over 64 KB) or `cold` (in tiered storage).
+    /// Why the entry lacks the value: `type`, `size` (over 64 KB), `cold` (in tiered storage) or
+    /// `option` (the feed has `values=none`).
     Omitted(String),
     /// The key no longer exists, for example after `rename_from`.
     None,
@@ -108,15 +119,19 @@ impl TryFrom<&Entry> for FeedEntry {
 }
 
 fn value_of(entry: &Entry, value_type: Option<&str>) -> Result<ChangeValue> {
-    let hash_field = |(name, value): &(Bytes, Bytes)| {
-        name.starts_with(b"f:").then(|| (name.slice(2..), value.clone()))
+    let elements = |prefix: &'static [u8]| {
+        let found = entry.fields.iter().filter(move |(name, _)| name.starts_with(prefix));
+        found.map(move |(name, value)| (name.slice(prefix.len()..), value.clone()))
     };
-    Ok(match (optional(entry, "omitted")?, value_type) {
+    let names = |prefix| elements(prefix).map(|(name, _)| name).collect();
+    Ok(match (optional::<String>(entry, "omitted")?, value_type) {
+        (Some(reason), _) if reason == "unchanged" => {
+            ChangeValue::HashChanges { changed: elements(b"f:").collect(), removed: names(b"r:") }
+        }
         (Some(reason), _) => ChangeValue::Omitted(reason),
         (_, None) => ChangeValue::None,
-        (_, Some("hash")) => {
-            ChangeValue::Hash(entry.fields.iter().filter_map(hash_field).collect())
-        }
+        (_, Some("hash")) => ChangeValue::Hash(elements(b"f:").collect()),
+        (_, Some("set")) => ChangeValue::Members(names(b"m:")),
         (_, Some("ReJSON-RL")) => ChangeValue::Json(required(entry, "value")?),
         (_, Some(_)) => ChangeValue::String(required(entry, "value")?),
     })

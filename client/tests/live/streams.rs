@@ -104,6 +104,15 @@ async fn entries_of_a_change_feed_are_typed() {
     assert_eq!(flush, FeedEntry::Flush { id: "1".into(), slots: Some(ranges.into()) });
     let gap = entry(&[("id", "1"), ("event", "gap"), ("reason", "overflow")]).unwrap();
     assert_eq!(gap, FeedEntry::Gap { id: "1".into(), reason: "overflow".into() });
+    let value = |rest: &[_]| {
+        let head = [("id", "1"), ("time", "1"), ("event", "any"), ("key", "k")];
+        let Ok(FeedEntry::Change(it)) = entry(&[&head, rest].concat()) else { panic!("{rest:?}") };
+        it.value
+    };
+    let (changed, removed) = (vec![("a".into(), "1".into())], vec!["b".into()]);
+    let partial = value(&[("type", "hash"), ("f:a", "1"), ("r:b", ""), ("omitted", "unchanged")]);
+    assert_eq!(partial, ChangeValue::HashChanges { changed, removed });
+    assert_eq!(value(&[("type", "set"), ("m:a", "")]), ChangeValue::Members(vec!["a".into()]));
     assert!(entry(&[("item", "tea")]).unwrap_err().to_string().contains("change feed"));
 }
 

@@ -44,8 +44,33 @@ pub struct ChangeFeed {
     patterns: Vec<String>,
     /// Empty for all events.
     events: Vec<&'static str>,
+    pub values: FeedValues,
     len_max: u64,
     bytes_max: Option<u64>,
+}
+
+/// What the entries of a feed carry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FeedValues {
+    /// Like `Whole` for a small hash, and otherwise like `Changed`.
+    Auto,
+    Whole,
+    /// A change within a hash has only its fields. Other changes have the whole value.
+    Changed,
+    None,
+}
+
+impl FeedValues {
+    const ALL: [Self; 4] = [Self::Auto, Self::Whole, Self::Changed, Self::None];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Auto => "auto",
+            Self::Whole => "whole",
+            Self::Changed => "changed",
+            Self::None => "none",
+        }
+    }
 }
 
 /// The sizes to which the stream of a feed is trimmed.
@@ -147,7 +172,12 @@ impl ChangeFeed {
     pub fn selection(&self) -> String {
         let patterns = String::from_iter(self.patterns.iter().map(|it| format!(" match={it}")));
         let separator = if self.events.is_empty() { "" } else { " events=" };
-        format!("{} db={}{patterns}{separator}{}", self.stream, self.db, self.events.join(","))
+        let values = match self.values {
+            FeedValues::Auto => String::new(),
+            values => format!(" values={}", values.name()),
+        };
+        let events = self.events.join(",");
+        format!("{} db={}{patterns}{separator}{events}{values}", self.stream, self.db)
     }
 
     /// Returns the bytes that the stream reserves of a `limit` that applies to `all` these feeds.
@@ -166,7 +196,8 @@ impl ChangeFeed {
         let stream = words.next().filter(|word| !word.contains('='));
         let stream = stream.ok_or("a feed must start with the key of its stream")?.to_owned();
         let (patterns, events, len_max) = (Vec::new(), Vec::new(), DEFAULT_LEN_MAX);
-        let mut feed = Self { stream, db: 0, patterns, events, len_max, bytes_max: None };
+        let values = FeedValues::Auto;
+        let mut feed = Self { stream, db: 0, patterns, events, values, len_max, bytes_max: None };
         let mut seen = Vec::new();
         for word in words {
             let (name, value) = word.split_once('=').unwrap_or((word, ""));
@@ -201,6 +232,10 @@ impl ChangeFeed {
                     })?);
                 }
             }
+            "values" => {
+                let found = FeedValues::ALL.iter().find(|it| it.name().eq_ignore_ascii_case(value));
+                self.values = *found.ok_or("'values' must be auto, whole, changed or none")?;
+            }
             "maxlen" => {
                 let len = value.parse::<i64>().ok().filter(|len| *len > 0);
                 self.len_max = len.ok_or("'maxlen' must be a positive number of entries")? as u64;
@@ -212,8 +247,8 @@ impl ChangeFeed {
             }
             _ => {
                 return Err(format!(
-                    "expected db=, match=, events=, maxlen= or maxbytes= instead of '{name}'; \
-                     semicolons separate feeds"
+                    "expected db=, match=, events=, values=, maxlen= or maxbytes= instead of \
+                     '{name}'; semicolons separate feeds"
                 ));
             }
         }

@@ -29,7 +29,7 @@ mod words;
 
 pub use args::{ConfigSource, Invocation};
 pub use cell::{Bool, Enum, Flags, Int, Millis, Quantity, Seconds, Size, Text, Time};
-pub use change_feeds::{ChangeFeed, ChangeFeeds, StreamLimits};
+pub use change_feeds::{ChangeFeed, ChangeFeeds, FeedValues, StreamLimits};
 pub use check::{BackupUrl, JoinAddress};
 pub use compaction::DefaultRule;
 pub use database_limits::{DatabaseLimit, DatabaseLimits};

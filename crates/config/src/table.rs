@@ -203,8 +203,8 @@ directives! {
     cf_max_iterations: Int<u16> = int("cf-max-iterations", 20, 1, 65535),
     /// Appends the changes of keys, with their values, to a stream, for example
     /// `carts:gone db=0 match=cart:* events=expired,evicted`. The first word is the key of the
-    /// stream, which `maxlen=` and `maxbytes=` trim. Repeat the directive for each feed, or separate
-    /// them with semicolons.
+    /// stream, which `maxlen=` and `maxbytes=` trim. `values=` is `auto`, `whole`, `changed` or
+    /// `none`. Repeat the directive for each feed, or separate them with semicolons.
     change_feed: ChangeFeeds = special("change-feed").multi(),
     /// Output buffer limits per client class. A client is disconnected when it exceeds the first
     /// size, or stays above the second size for the given number of seconds.

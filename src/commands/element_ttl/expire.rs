@@ -119,7 +119,7 @@ fn expire_elements<C: Collection>(
     let is_logged = cx.ks.is_logged();
     let is_past = cx.ks.is_already_expired(expires_at_ms);
     C::check_support(cx)?;
-    let mut subkeys = cx.ks.subkeys(C::CLASS);
+    let mut subkeys = cx.ks.subkeys(&key, C::CLASS);
     C::prepare_write(cx, &key, &names);
     let mut value = cx.ks.write::<C>(&key)?;
     cx.reply.array(names.len());

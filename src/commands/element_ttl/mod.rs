@@ -126,7 +126,7 @@ pub(crate) fn notify_changes<C: Collection>(
     if changes.was_volatile && !changes.is_volatile {
         cx.ks.clear_field_expiry(key);
     }
-    cx.ks.record(key, Change::elements(event, changes.count, changes.is_empty));
+    cx.ks.record(key, Change::elements(event, changes.count, changes.is_empty).only(&subkeys));
     cx.ks.attach_subkeys(key, event, subkeys);
 }
 

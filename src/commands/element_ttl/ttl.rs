@@ -58,7 +58,7 @@ fn reply_expiries<C: Collection>(
 pub(crate) fn persist<C: Collection>(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let names = syntax::parse_without_options::<C>(cx, args, syntax::numfields_error)?;
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
-    let mut subkeys = cx.ks.subkeys(C::CLASS);
+    let mut subkeys = cx.ks.subkeys(&key, C::CLASS);
     C::prepare_write(cx, &key, &names);
     let mut value = cx.ks.write::<C>(&key)?;
     cx.reply.array(names.len());

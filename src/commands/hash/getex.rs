@@ -68,7 +68,7 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let is_past = expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at));
     let is_logged = cx.ks.is_logged();
-    let mut subkeys = cx.ks.subkeys(NotifyClass::HASH);
+    let mut subkeys = cx.ks.subkeys(&key, NotifyClass::HASH);
     let mut hash = cx.ks.write_no_touch::<Hash>(&key)?;
     cx.reply.array(names.len());
     let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();

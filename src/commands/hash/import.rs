@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{KeyEvent, ObjType};
+use tsubame_storage::keyspace::{Change, KeyEvent, ObjType};
 use tsubame_types::hash::{Hash, Ttl};
 
-use super::FieldChanges;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -143,9 +142,10 @@ fn set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if old_kind.is_some() {
         cx.ks.propagate_metadata(&key);
     }
-    let subkeys = super::subkeys_of(cx, pairs().map(|[name, _]| name));
-    let changes = FieldChanges { count: fieldset.len(), ..FieldChanges::default() };
-    super::notify_changes(cx, &key, (KeyEvent::Hset, subkeys), changes);
+    let subkeys = super::subkeys_of(cx, &key, pairs().map(|[name, _]| name));
+    // The other fields are gone, so a change feed needs the whole value.
+    cx.ks.record(&key, Change::new(KeyEvent::Hset, fieldset.len()));
+    cx.ks.attach_subkeys(&key, KeyEvent::Hset, subkeys);
     cx.reply.ok();
     Ok(())
 }

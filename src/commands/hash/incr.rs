@@ -69,7 +69,7 @@ fn hincrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     });
     let (sum, is_stored) = found.unwrap_or(Ok((increment, false)))?;
     if is_stored {
-        let event = (KeyEvent::Hincrby, super::subkeys_of(cx, [name]));
+        let event = (KeyEvent::Hincrby, super::subkeys_of(cx, &key, [name]));
         super::notify_changes(cx, &key, event, FieldChanges { count: 1, ..Default::default() });
     } else {
         store_sum(cx, &key, name, digits.format(sum).as_bytes(), KeyEvent::Hincrby)?;
@@ -118,7 +118,7 @@ fn store_sum(
     changes.finish(hash);
     let field = changes.is_volatile.then(|| hash.get_with_expiry(name, expiry_cutoff_ms));
     let expires_at_ms = field.flatten().and_then(|(_, expiry)| expiry);
-    let subkeys = super::subkeys_of(cx, [name]);
+    let subkeys = super::subkeys_of(cx, key, [name]);
     super::notify_changes(cx, key, (event, subkeys), changes);
     if let Some(at) = expires_at_ms.filter(|_| cx.server.propagates_for_redis_7()) {
         // Redis 7.4 has field TTLs but no HSETEX.

@@ -85,8 +85,12 @@ impl Collection for Hash {
 
 /// Returns the subkeys of an event that concerns all of these fields.
 #[inline]
-fn subkeys_of<'a>(cx: &Cx<'_>, names: impl IntoIterator<Item = &'a [u8]>) -> Subkeys {
-    let mut subkeys = cx.ks.subkeys(NotifyClass::HASH);
+fn subkeys_of<'a>(
+    cx: &Cx<'_>,
+    key: &Key<'_>,
+    names: impl IntoIterator<Item = &'a [u8]>,
+) -> Subkeys {
+    let mut subkeys = cx.ks.subkeys(key, NotifyClass::HASH);
     if subkeys != Subkeys::default() {
         names.into_iter().for_each(|name| subkeys.push(name));
     }

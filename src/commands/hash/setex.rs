@@ -118,7 +118,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
     }
     let is_past = expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at));
-    let (is_logged, subkeys) = (cx.ks.is_logged(), super::subkeys_of(cx, names()));
+    let (is_logged, subkeys) = (cx.ks.is_logged(), super::subkeys_of(cx, &key, names()));
     let hash = cx.ks.write_or_create_no_touch::<Hash>(&key)?;
     let mut changes = FieldChanges { count: pairs.len() / 2, ..FieldChanges::start(hash) };
     // Fields that were removed here and must be deleted explicitly on replicas and in the AOF.

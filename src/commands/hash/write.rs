@@ -133,7 +133,7 @@ fn set_pairs(cx: &mut Cx<'_>, args: &Args<'_>) -> Result<usize, CommandError> {
         created += usize::from(stored.is_new());
     }
     changes.finish(hash);
-    let subkeys = super::subkeys_of(cx, pairs.iter().step_by(2));
+    let subkeys = super::subkeys_of(cx, &key, pairs.iter().step_by(2));
     super::notify_changes(cx, &key, (KeyEvent::Hset, subkeys), changes);
     Ok(created)
 }
@@ -150,7 +150,7 @@ fn hsetnx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let stored = hash.set(name, value, Ttl::Clear, &limits, expiry_cutoff_ms);
     changes.has_expired = stored == SetOutcome::ReplacedExpired;
     changes.finish(hash);
-    let subkeys = super::subkeys_of(cx, [name]);
+    let subkeys = super::subkeys_of(cx, &key, [name]);
     super::notify_changes(cx, &key, (KeyEvent::Hset, subkeys), changes);
     if changes.was_volatile {
         // A replica may still have the expired field, which would make HSETNX fail there.
@@ -162,7 +162,7 @@ fn hsetnx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn hdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
-    let mut subkeys = cx.ks.subkeys(NotifyClass::HASH);
+    let mut subkeys = cx.ks.subkeys(&key, NotifyClass::HASH);
     let Some(hash) = cx.ks.write::<Hash>(&key)? else {
         cx.reply.int(0);
         return Ok(());
@@ -189,7 +189,7 @@ fn hdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn hgetdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let names = syntax::parse_without_options::<Hash>(cx, args, syntax::numfields_error)?;
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
-    let mut subkeys = cx.ks.subkeys(NotifyClass::HASH);
+    let mut subkeys = cx.ks.subkeys(&key, NotifyClass::HASH);
     let (is_logged, mut deleted) = (cx.ks.is_logged(), Vec::new());
     let mut hash = cx.ks.write::<Hash>(&key)?;
     cx.reply.array(names.len());

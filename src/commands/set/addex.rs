@@ -61,7 +61,7 @@ fn saddex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 /// Applies an expiry time in the past. Returns `true` if the set has changed.
 fn remove(cx: &mut Cx<'_>, key: &Key<'_>, names: &Args<'_>) -> Result<bool, CommandError> {
-    let mut subkeys = cx.ks.subkeys(NotifyClass::SET);
+    let mut subkeys = cx.ks.subkeys(key, NotifyClass::SET);
     let Some(set) = cx.ks.write_no_touch::<Set>(key)? else { return Ok(false) };
     let mut changes = ElementChanges::start(&*set);
     changes.count = names.iter().filter(|it| set.remove(it)).inspect(|it| subkeys.push(it)).count();
@@ -76,7 +76,7 @@ fn remove(cx: &mut Cx<'_>, key: &Key<'_>, names: &Args<'_>) -> Result<bool, Comm
 /// Returns `true` if a member was added, or a TTL was set or removed.
 fn add(cx: &mut Cx<'_>, key: &Key<'_>, names: &Args<'_>, ttl: Ttl) -> Result<bool, CommandError> {
     let (limits, expiry) = (super::limits(cx), if let Ttl::At(at) = ttl { Some(at) } else { None });
-    let [mut added, mut changed] = [(); 2].map(|()| cx.ks.subkeys(NotifyClass::SET));
+    let [mut added, mut changed] = [(); 2].map(|()| cx.ks.subkeys(key, NotifyClass::SET));
     let set = cx.ks.write_or_create_no_touch::<Set>(key)?;
     set.convert_for_size_hint(names.at(0), names.len(), &limits);
     let (mut changes, mut has_added) = (ElementChanges::start(&*set), false);

@@ -10,7 +10,9 @@ use crate::support::{COMPACT_ALL, Server};
 fn feed_reports_what_random_commands_change() {
     let (known, mut faults) = (known_commands(), Vec::new());
     for seed in 0..60 {
-        let server = Server::start(&[Auditor::OPTIONS, [&[], COMPACT_ALL][seed % 2]].concat());
+        let (compact, values) =
+            ([&[], COMPACT_ALL][seed % 2], [&[], Auditor::CHANGED][seed / 2 % 2]);
+        let server = Server::start(&[Auditor::OPTIONS, compact, values].concat());
         let (mut client, mut auditor) = (server.client(), Auditor::new(&server));
         client.call(&["DEBUG", "FAULT-INJECTION", if seed % 3 == 0 { "50" } else { "0" }]);
         for command in Generator::new(seed as u64, &known).case(100).commands {

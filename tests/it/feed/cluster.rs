@@ -411,8 +411,10 @@ fn tool_neither_adds_nor_promotes_a_node_without_the_feed() {
     assert_eq!(node_text(first, "CLUSTER NODES").lines().count(), 1);
     assert_eq!(define(&mut second.client(), "other; feed maxlen=5"), "+OK");
     succeed(&format!("add-node {a} {b} --shards 0"));
-    assert_eq!(define(&mut second.client(), "feed events=del"), "+OK");
-    fail(&format!("failover {a} {a}"), "lacks the change feed");
+    for other in ["feed events=del", "feed values=none"] {
+        assert_eq!(define(&mut second.client(), other), "+OK");
+        fail(&format!("failover {a} {a}"), "lacks the change feed");
+    }
     fail(&format!("remove-node {a} {a}"), "lacks the change feed");
     succeed(&format!("remove-node {a} {a} --force --dry-run"));
     succeed(&format!("failover {a} {a} --force"));

@@ -10,7 +10,7 @@ use crate::support::{Client, DEMOTE_ALL, Server, wait_until};
 const FEED: &[&str] = &["--change-feed", "feed"];
 
 #[track_caller]
-fn assert_entries(client: &mut Client, script: &[(&str, &[&str])]) {
+pub(super) fn assert_entries(client: &mut Client, script: &[(&str, &[&str])]) {
     for (lines, expected) in script {
         run(client, lines);
         assert_eq!(take(client), *expected, "{lines:.80}");
@@ -200,6 +200,7 @@ fn wrong_definition_changes_nothing() {
         ("feed events=", "'' is not an event"),
         ("feed db=16", "feed 'feed': "),
         ("feed db=1 db=2", "'db' is given twice"),
+        ("feed values=some", "'values' must be auto, whole, changed or none"),
         ("feed maxlen=0", "'maxlen' must be a positive number"),
         ("feed maxbytes=100", "'maxbytes' must be a size of at least 64kb"),
         ("feed match=", "'match' needs a pattern"),
@@ -219,8 +220,8 @@ fn wrong_definition_changes_nothing() {
 #[test]
 fn definitions_survive_a_rewrite_of_the_file() {
     let mut server = Server::start_with_file("change-feed old");
-    let feeds =
-        "feed db=0 match=a* match=b#? events=set,del maxlen=7 maxbytes=1mb; two db=1 maxlen=9";
+    let feeds = "feed db=0 match=a* match=b#? events=set,del values=none maxlen=7 maxbytes=1mb; \
+         two db=1 maxlen=9";
     assert_eq!(define(&mut server.client(), feeds), "+OK");
     run(&mut server.client(), "CONFIG REWRITE");
     // An option replaces the line with the same stream.

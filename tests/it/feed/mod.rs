@@ -8,6 +8,7 @@ mod full_streams;
 mod limits;
 mod restore;
 mod tiering;
+mod values;
 
 use crate::support::Client;
 use crate::support::commands::call;

@@ -69,7 +69,21 @@ impl Mirror {
                 }
             }
             (_, Some(kind)) => {
-                let value = entry.get("omitted").is_none().then(|| fields.cloned().collect());
+                let value = match entry.get("omitted") {
+                    None if event != "sexpired" => Some(fields.cloned().collect()),
+                    Some(b"unchanged") => {
+                        let old = self.keys.remove(key);
+                        let old = old.map_or(Some(BTreeMap::new()), |state| state.value);
+                        old.map(|mut value| {
+                            value.extend(fields.cloned());
+                            for name in entry.0.iter().filter_map(|it| it.0.strip_prefix(b"r:")) {
+                                value.remove(&[b"f:", name].concat());
+                            }
+                            value
+                        })
+                    }
+                    _ => None,
+                };
                 let expires_ms = entry.text("expires").parse().unwrap_or(-1);
                 self.keys.insert(key.to_vec(), State { kind: kind.to_vec(), expires_ms, value });
             }
@@ -117,6 +131,8 @@ pub(crate) struct Auditor {
 
 impl Auditor {
     pub(crate) const OPTIONS: &[&str] = &["--change-feed", "feed", "--enable-debug-command", "yes"];
+    /// Follows [`Auditor::OPTIONS`] to audit entries that have only the changed fields.
+    pub(crate) const CHANGED: &[&str] = &["--change-feed", "feed values=changed"];
 
     pub(crate) fn new(server: &Server) -> Self {
         let (mirror, digests, errors) = Default::default();

@@ -63,6 +63,7 @@ pub(super) fn after_phase(
     check_writes(history, found, lost_after);
     if plan.has(Feature::Feed) {
         feed::check(plan, deployment, &mut router, archive);
+        feed::check_changed_fields(plan, &mut router);
     }
     check_replicas(deployment);
     for node in deployment.primaries() {

@@ -8,16 +8,19 @@ use rand::rngs::StdRng;
 
 use super::deployment::{Addresses, Command, Deployment, Router, command, text};
 use super::plan::{Feature, Plan};
-use super::workload::{ACCOUNTS, BRIEF_KEYS, SETS};
+use super::workload::{ACCOUNTS, BRIEF_KEYS, HASHES, SETS};
 use crate::support::Reply;
 use crate::support::feed::{Entry, Mirror, parse_entries, wait_for_delivery};
 
 /// The first stream is trimmed only if it takes half of a limit, and the second one all the time. The
-/// third one can borrow memory. The names are those that the check of blessed keys expects.
+/// third one can borrow memory. The others have partial values and none. The names are those that the
+/// check of blessed keys expects.
 pub(super) const DEFINITIONS: &str = "\
     feed:blessed:all match=*:account:* match=*:brief:* match=*:set:* maxbytes=1gb; \
     feed:blessed:recent match=*:cache:* match=*:hash:* match=*:json maxlen=50 maxbytes=64kb; \
-    feed:blessed:borrowing match=*:brief:* match=*:cache:* match=*:list:* maxlen=2000";
+    feed:blessed:borrowing match=*:brief:* match=*:cache:* match=*:list:* maxlen=2000; \
+    feed:blessed:changed match=*:hash:* values=changed; \
+    feed:blessed:names match=*:hash:* match=*:cache:* values=none maxlen=50";
 
 /// The streams that have the group `slow`. The first one also has the group `absent`, whose gaps
 /// could hide a missing one.
@@ -158,6 +161,25 @@ pub(super) fn check(
                 router.call(group, args.iter().map(|it| it.escape_ascii().to_string()).collect())
             };
             mirror.compare(key.as_bytes(), call).expect("the feed gives the key");
+        }
+    }
+}
+
+/// Rebuilds the hashes from their changed fields. That needs all entries.
+pub(super) fn check_changed_fields(plan: &Plan, router: &mut Router) {
+    const STREAM: &str = "feed:blessed:changed";
+    if router.call(plan.groups, command!["EVAL", HAS_ALL_SCRIPT, 1, STREAM]) != Reply::Int(1) {
+        return assert!(plan.has(Feature::Eviction) || plan.is_tiered(), "{STREAM} was trimmed");
+    }
+    let mut mirror = Mirror::default();
+    let entries = parse_entries(router.call(plan.groups, command!["XRANGE", STREAM, "-", "+"]));
+    entries.iter().for_each(|entry| mirror.apply(entry));
+    for group in 0..plan.groups {
+        for key in plan.keys(group, "hash", HASHES) {
+            let call = |args: &[&[u8]]| {
+                router.call(group, args.iter().map(|it| it.escape_ascii().to_string()).collect())
+            };
+            mirror.compare(key.as_bytes(), call).expect("the changed fields give the hash");
         }
     }
 }

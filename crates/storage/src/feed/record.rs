@@ -114,8 +114,9 @@ impl<'a> RecordWriter<'a> {
         self.field(name, itoa::Buffer::new().format(value).as_bytes());
     }
 
-    pub(crate) fn hash_field(&mut self, name: &[u8], value: &[u8]) {
-        put_string(self.0, &[b"f:", name]);
+    /// Writes a field of a hash or a member of a set. The `prefix` says which.
+    pub(crate) fn element(&mut self, prefix: &str, name: &[u8], value: &[u8]) {
+        put_string(self.0, &[prefix.as_bytes(), name]);
         put_string(self.0, &[value]);
     }
 }

@@ -1,6 +1,6 @@
 //! Turns changes into the records of change feeds. See `docs/internals/change-feeds.md`.
 
-use tsubame_config::{ChangeFeed, KeyEvent};
+use tsubame_config::{ChangeFeed, FeedValues, KeyEvent};
 use tsubame_types::blob::Field;
 use tsubame_types::hash::Hash;
 
@@ -15,6 +15,14 @@ use crate::object::str_ref::StrRef;
 /// A larger value is omitted. Copying a growing value at each write would take quadratic time.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
+/// With `values=auto`, a change within a larger hash has only the changed fields.
+const SMALL_HASH_BYTES_MAX: usize = 1 << 10;
+
+/// The prefixes of a hash field, of one that a change has removed, and of a set member.
+const FIELD: &str = "f:";
+const REMOVED_FIELD: &str = "r:";
+const MEMBER: &str = "m:";
+
 /// Covers the fields of a record other than the key and the value.
 const OTHER_FIELDS_BYTES: usize = 256;
 
@@ -23,16 +31,23 @@ const OTHER_FIELDS_BYTES: usize = 256;
 enum Contents<'a> {
     /// The entry that the key has now, if any.
     Current,
+    /// Like `Current`. If that is a hash, only these fields have changed.
+    Changed(&'a [Box<[u8]>]),
     Removed(&'a Entry),
-    /// These fields have been removed from a hash, which has this expiry time.
-    Fields(&'a [Field], Option<u64>),
+    /// These elements have expired in a hash or a set, which has this expiry time.
+    Expired(ObjType, &'a [Field], Option<u64>),
 }
 
 impl Keyspace<'_> {
     /// Reports a change to the feeds that cover it. This is a part of the write hook.
     #[inline(never)]
     pub(crate) fn capture(&mut self, key: &Key<'_>, change: Change<'_>) {
-        use KeyEvent::{Del, Evicted, Expired, Hdel, Hexpired};
+        use KeyEvent::{Bless, Del, Evicted, Expire, Expired, Hdel, Hexpired, Persist, Unbless};
+        let contents = match (change.event, change.subkeys) {
+            (Expire | Persist | Bless | Unbless, _) => Contents::Changed(&[]),
+            (_, []) => Contents::Current,
+            (_, names) => Contents::Changed(names),
+        };
         match (change.event, change.removed) {
             (event, Removed::Key(entry)) => {
                 let event = match event {
@@ -42,11 +57,11 @@ impl Keyspace<'_> {
                 };
                 self.capture_for_feeds(key, event, Contents::Removed(entry));
             }
-            // In a feed, `hexpired` has the removed fields. Expiry has captured them, but a command
-            // has already freed them.
-            (Hexpired, Removed::ExpiredElements { .. }) => {}
-            (Hexpired, _) => self.capture_for_feeds(key, Hdel, Contents::Current),
-            (event, _) => self.capture_for_feeds(key, event, Contents::Current),
+            // Expiry has captured its elements.
+            (_, Removed::ExpiredElements { .. }) => {}
+            // In a feed, `hexpired` has the removed values, but a command has already freed them.
+            (Hexpired, _) => self.capture_for_feeds(key, Hdel, contents),
+            (event, _) => self.capture_for_feeds(key, event, contents),
         }
         if change.empties_key() {
             self.capture_for_feeds(key, Del, Contents::Current);
@@ -90,27 +105,42 @@ impl Keyspace<'_> {
     /// Reports the expiry of fields that have been removed from the hash at `key`.
     pub(crate) fn capture_expired_fields(&mut self, key: &Key<'_>, fields: &[Field]) {
         if self.store.config.change_feed.may_cover(key.bytes) {
-            let expiry = self.db_for_key(self.db, key).find(key).and_then(|it| it.expires_at_ms());
-            self.capture_fields(key, fields, expiry);
+            self.capture_elements(key, ObjType::Hash, fields, self.stored_expiry(key));
         }
     }
 
-    /// Reports the fields of a removed hash that had expired, and that no sweep had found yet.
+    /// Reports the expiry of members that have been removed from the set at `key`.
+    pub(crate) fn capture_expired_members(&mut self, key: &Key<'_>, names: &[Box<[u8]>]) {
+        if self.store.config.change_feed.may_cover(key.bytes) {
+            let members = Vec::from_iter(names.iter().map(|name| Field::new(name, b"", None)));
+            self.capture_elements(key, ObjType::Set, &members, self.stored_expiry(key));
+        }
+    }
+
+    /// Reports the elements of a removed hash or set that had expired, and that no sweep had found yet.
     #[inline(always)]
     pub(crate) fn capture_unswept_fields(&mut self, key: &Key<'_>, removed: &Entry) {
         #[inline(never)]
         fn capture(ks: &mut Keyspace<'_>, key: &Key<'_>, removed: &Entry) {
             let cutoff_ms = ks.field_cutoff_ms(removed);
-            if removed.min_field_expiry_ms().is_some_and(|at| at <= cutoff_ms)
-                && let Some(Obj::Hash(hash)) = removed.expanded().obj()
-            {
-                let [name_digits, value_digits] = &mut [itoa::Buffer::new(); 2];
-                let expired = hash.iter_all().filter(|(.., at)| !is_live(*at, cutoff_ms));
-                let fields = Vec::from_iter(expired.map(|(name, value, at)| {
-                    Field::new(name.bytes(name_digits), value.bytes(value_digits), at)
-                }));
-                ks.capture_fields(key, &fields, removed.expires_at_ms());
+            if is_live(removed.min_field_expiry_ms(), cutoff_ms) {
+                return;
             }
+            let [name_digits, value_digits] = &mut [itoa::Buffer::new(); 2];
+            let elements: Vec<_> = match removed.expanded().obj() {
+                Some(Obj::Hash(hash)) => (hash.iter_all())
+                    .filter(|(.., at)| !is_live(*at, cutoff_ms))
+                    .map(|(name, value, at)| {
+                        Field::new(name.bytes(name_digits), value.bytes(value_digits), at)
+                    })
+                    .collect(),
+                Some(Obj::Set(set)) => (set.entries())
+                    .filter(|(_, at)| !is_live(*at, cutoff_ms))
+                    .map(|(name, at)| Field::new(name.bytes(name_digits), b"", at))
+                    .collect(),
+                _ => return,
+            };
+            ks.capture_elements(key, removed.kind(), &elements, removed.expires_at_ms());
         }
         if self.store.config.change_feed.may_cover(key.bytes) {
             capture(self, key, removed);
@@ -121,7 +151,10 @@ impl Keyspace<'_> {
     pub(crate) fn must_load_for_expiry(&self, db: u16, key: &Key<'_>, entry: &Entry) -> bool {
         let feeds = &self.store.config.change_feed;
         let reports = |feed: &ChangeFeed| {
-            feed.covers(db, key.bytes) && feed.selects(KeyEvent::Expired) && self.is_capturing(feed)
+            feed.covers(db, key.bytes)
+                && feed.selects(KeyEvent::Expired)
+                && feed.values != FeedValues::None
+                && self.is_capturing(feed)
         };
         entry.is_stub()
             && feeds.may_cover(key.bytes)
@@ -147,8 +180,19 @@ impl Keyspace<'_> {
         end_ms.min(self.expiry_cutoff_ms())
     }
 
-    /// Uses as many records as the values need.
-    fn capture_fields(&mut self, key: &Key<'_>, mut fields: &[Field], expiry: Option<u64>) {
+    fn stored_expiry(&self, key: &Key<'_>) -> Option<u64> {
+        self.db_for_key(self.db, key).find(key).and_then(|entry| entry.expires_at_ms())
+    }
+
+    /// Reports expired elements, in as many records as they need.
+    fn capture_elements(
+        &mut self,
+        key: &Key<'_>,
+        kind: ObjType,
+        mut fields: &[Field],
+        expiry: Option<u64>,
+    ) {
+        let event = if kind == ObjType::Set { KeyEvent::Sexpired } else { KeyEvent::Hexpired };
         while !fields.is_empty() {
             let mut bytes = 0;
             let fits = |field: &&Field| {
@@ -157,7 +201,7 @@ impl Keyspace<'_> {
             };
             let part;
             (part, fields) = fields.split_at(fields.iter().take_while(fits).count().max(1));
-            self.capture_for_feeds(key, KeyEvent::Hexpired, Contents::Fields(part, expiry));
+            self.capture_for_feeds(key, event, Contents::Expired(kind, part, expiry));
         }
     }
 
@@ -228,22 +272,30 @@ impl Keyspace<'_> {
         (feed, key): (&ChangeFeed, &Key<'_>),
         what: Contents<'_>,
     ) {
-        let result = match what {
-            Contents::Current => {
-                let entry = self.db_for_key(self.db, key).find(key);
-                entry.map_or(Ok(()), |entry| write_entry(record, &entry, 0))
+        let current;
+        let (entry, cutoff_ms) = match what {
+            Contents::Current | Contents::Changed(_) => {
+                let Some(found) = self.db_for_key(self.db, key).find(key) else { return };
+                current = found;
+                (&*current, 0)
             }
             // Such a feed has had a record of their own for the fields that expired first.
             Contents::Removed(entry) if feed.selects(KeyEvent::Hexpired) => {
-                write_entry(record, entry, self.field_cutoff_ms(entry))
+                (entry, self.field_cutoff_ms(entry))
             }
-            Contents::Removed(entry) => write_entry(record, entry, 0),
-            Contents::Fields(fields, expiry) => {
-                write_metadata(record, ObjType::Hash, expiry);
-                write_fields(record, fields)
+            Contents::Removed(entry) => (entry, 0),
+            Contents::Expired(kind, elements, expiry) => {
+                return write_described(record, feed, (kind, expiry), |record| {
+                    write_expired(record, kind, elements)
+                });
             }
         };
-        result.unwrap_or_else(|reason| record.field("omitted", reason.as_bytes()));
+        write_described(record, feed, (entry.kind(), entry.expires_at_ms()), |record| match what {
+            Contents::Changed(names) if is_partial(feed, entry) => {
+                write_changed_fields(record, entry, names)
+            }
+            _ => write_value(record, entry, cutoff_ms),
+        });
     }
 }
 
@@ -262,28 +314,77 @@ fn is_live(expiry: Option<u64>, cutoff_ms: u64) -> bool {
     expiry.is_none_or(|at| at > cutoff_ms)
 }
 
-fn write_metadata(record: &mut RecordWriter<'_>, kind: ObjType, expiry: Option<u64>) {
-    record.field("type", kind.descriptor().name.as_bytes());
-    expiry.into_iter().for_each(|at| record.number("expires", at));
+/// Returns `true` if a feed reports a change within this value without the rest of it.
+fn is_partial(feed: &ChangeFeed, entry: &Entry) -> bool {
+    let is_small = || {
+        !entry.is_stub()
+            && matches!(entry.expanded().obj(), Some(Obj::Hash(it)) if fits(it, 0, SMALL_HASH_BYTES_MAX))
+    };
+    entry.kind() == ObjType::Hash
+        && (feed.values == FeedValues::Changed || feed.values == FeedValues::Auto && !is_small())
 }
 
-/// The `write_` functions fail with the reason for omitting the value.
-fn write_fields(record: &mut RecordWriter<'_>, fields: &[Field]) -> Result<(), &'static str> {
-    if matches!(fields, [it] if field_bytes(it.name(), it.value()) > VALUE_BYTES_MAX) {
+/// Writes the type and the expiry time of a key, and then its value or the reason for omitting that.
+/// The other `write_` functions fail with such a reason.
+fn write_described(
+    record: &mut RecordWriter<'_>,
+    feed: &ChangeFeed,
+    (kind, expiry): (ObjType, Option<u64>),
+    write: impl FnOnce(&mut RecordWriter<'_>) -> Result<(), &'static str>,
+) {
+    record.field("type", kind.descriptor().name.as_bytes());
+    expiry.into_iter().for_each(|at| record.number("expires", at));
+    let result = if feed.values == FeedValues::None { Err("option") } else { write(record) };
+    result.unwrap_or_else(|reason| record.field("omitted", reason.as_bytes()));
+}
+
+fn write_expired(
+    record: &mut RecordWriter<'_>,
+    kind: ObjType,
+    elements: &[Field],
+) -> Result<(), &'static str> {
+    if matches!(elements, [it] if field_bytes(it.name(), it.value()) > VALUE_BYTES_MAX) {
         return Err("size");
     }
-    fields.iter().for_each(|field| record.hash_field(field.name(), field.value()));
+    let prefix = if kind == ObjType::Set { MEMBER } else { FIELD };
+    elements.iter().for_each(|it| record.element(prefix, it.name(), it.value()));
     Ok(())
+}
+
+/// Writes the state of some fields of a hash. `omitted` keeps a consumer from taking them for all.
+fn write_changed_fields(
+    record: &mut RecordWriter<'_>,
+    entry: &Entry,
+    names: &[Box<[u8]>],
+) -> Result<(), &'static str> {
+    if names.is_empty() {
+        return Err("unchanged");
+    }
+    let (entry, digits) = (entry.expanded(), &mut itoa::Buffer::new());
+    let Some(Obj::Hash(hash)) = entry.obj() else { return Err("cold") };
+    let mut bytes = 0;
+    for name in names {
+        bytes += field_bytes(name, hash.get(name, 0).map_or(&[], |value| value.bytes(digits)));
+        if bytes > VALUE_BYTES_MAX {
+            return Err("size");
+        }
+    }
+    for name in names {
+        match hash.get(name, 0) {
+            Some(value) => record.element(FIELD, name, value.bytes(digits)),
+            None => record.element(REMOVED_FIELD, name, b""),
+        }
+    }
+    Err("unchanged")
 }
 
 /// Leaves out the hash fields that have expired by `cutoff_ms`. The other expired fields belong to the
 /// value, because their removal has not been reported yet.
-fn write_entry(
+fn write_value(
     record: &mut RecordWriter<'_>,
     entry: &Entry,
     cutoff_ms: u64,
 ) -> Result<(), &'static str> {
-    write_metadata(record, entry.kind(), entry.expires_at_ms());
     if !has_value(entry.kind()) {
         return Err("type");
     } else if is_too_large(entry) {
@@ -309,21 +410,26 @@ fn write_hash(
     hash: &Hash,
     cutoff_ms: u64,
 ) -> Result<(), &'static str> {
-    let fields = || hash.iter_all().filter(|(.., at)| is_live(*at, cutoff_ms));
-    let [name_digits, value_digits] = &mut [itoa::Buffer::new(); 2];
-    let mut bytes = 0;
-    let fits = hash.len() * field_bytes(b"", b"") <= VALUE_BYTES_MAX
-        && fields().all(|(name, value, _)| {
-            bytes += field_bytes(name.bytes(name_digits), value.bytes(value_digits));
-            bytes <= VALUE_BYTES_MAX
-        });
-    if !fits {
+    if !fits(hash, cutoff_ms, VALUE_BYTES_MAX) {
         return Err("size");
     }
-    for (name, value, _) in fields() {
-        record.hash_field(name.bytes(name_digits), value.bytes(value_digits));
+    let [name_digits, value_digits] = &mut [itoa::Buffer::new(); 2];
+    for (name, value, _) in hash.iter_all().filter(|(.., at)| is_live(*at, cutoff_ms)) {
+        record.element(FIELD, name.bytes(name_digits), value.bytes(value_digits));
     }
     Ok(())
+}
+
+/// Returns `true` if the fields that are live at `cutoff_ms` take at most `bytes_max` in an entry.
+/// That limit also bounds the time of the check.
+fn fits(hash: &Hash, cutoff_ms: u64, bytes_max: usize) -> bool {
+    let [name_digits, value_digits] = &mut [itoa::Buffer::new(); 2];
+    let mut bytes = 0;
+    hash.len() * field_bytes(b"", b"") <= bytes_max
+        && hash.iter_all().filter(|(.., at)| is_live(*at, cutoff_ms)).all(|(name, value, _)| {
+            bytes += field_bytes(name.bytes(name_digits), value.bytes(value_digits));
+            bytes <= bytes_max
+        })
 }
 
 /// Returns about the size of a hash field in a stream entry.

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-/// The fields or members that an event concerns. It stays empty unless subkey notifications were
-/// enabled when [`Keyspace::subkeys`](crate::keyspace::Keyspace::subkeys) created it.
+/// The fields or members that an event concerns. It stays empty unless subkey notifications or a
+/// change feed needed it when [`Keyspace::subkeys`](crate::keyspace::Keyspace::subkeys) created it.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Subkeys(pub(crate) Option<Vec<Box<[u8]>>>);
 

@@ -30,6 +30,8 @@ pub struct Change<'a> {
     pub(crate) event: KeyEvent,
     pub(crate) count: usize,
     pub(crate) removed: Removed<'a>,
+    /// The only elements that have changed. It is empty if they are not known.
+    pub(crate) subkeys: &'a [Box<[u8]>],
 }
 
 /// What a change has taken away. If it leaves a collection empty, the hook deletes the key.
@@ -50,20 +52,26 @@ impl<'a> Change<'a> {
     /// `count` is added to the dirty counter. It is 0 if the change is counted with another key.
     #[inline]
     pub fn new(event: KeyEvent, count: usize) -> Self {
-        Self { event, count, removed: Removed::Nothing }
+        Self { event, count, removed: Removed::Nothing, subkeys: &[] }
     }
 
     /// A change to `count` elements of a collection. If that `is_empty` now, a `del` event follows.
     /// Without elements, as for an `LTRIM` that removes nothing, only the notification is sent.
     #[inline]
     pub fn elements(event: KeyEvent, count: usize, is_empty: bool) -> Self {
-        Self { event, count, removed: Removed::Elements { is_empty } }
+        Self { removed: Removed::Elements { is_empty }, ..Self::new(event, count) }
+    }
+
+    /// Says that no other elements have changed, so that a change feed can leave those out.
+    #[inline]
+    pub fn only(self, subkeys: &'a Subkeys) -> Self {
+        Self { subkeys: subkeys.names(), ..self }
     }
 
     /// The expiry or eviction of a key, which the dirty counter does not include.
     #[inline]
     pub(crate) fn departure(event: KeyEvent, entry: &'a Entry) -> Self {
-        Self { event, count: 0, removed: Removed::Key(entry) }
+        Self { removed: Removed::Key(entry), ..Self::new(event, 0) }
     }
 
     #[inline]
@@ -77,10 +85,10 @@ impl Keyspace<'_> {
     /// Reports a change to a key. With a constant event, the compiler removes the tests of it.
     #[inline(always)]
     pub fn record(&mut self, key: &Key<'_>, change: Change<'_>) {
-        let Change { event, count, removed } = change;
+        let Change { event, count, removed, subkeys } = change;
         let has_effect = count > 0 || !matches!(removed, Removed::Elements { .. });
         if self.store.config.change_feed.may_cover(key.bytes) && has_effect && event.is_captured() {
-            self.capture(key, Change { event, count, removed });
+            self.capture(key, Change { event, count, removed, subkeys });
         }
         self.add_dirty(count as u64);
         if count > 0 || event.class() != NotifyClass::NONE {
@@ -187,7 +195,7 @@ impl Keyspace<'_> {
     pub fn delete_with_event(&mut self, key: &Key<'_>, event: KeyEvent) -> bool {
         let db = self.db;
         let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return false };
-        self.record(key, Change { event, count: 1, removed: Removed::Key(&entry) });
+        self.record(key, Change { removed: Removed::Key(&entry), ..Change::new(event, 1) });
         let entry = self.save_for_undo(db, key, entry);
         self.effects.garbage.extend(entry);
         true
@@ -290,19 +298,25 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Returns an empty list for [`Keyspace::attach_subkeys`].
+    /// Returns an empty list for [`Keyspace::attach_subkeys`] and [`Change::only`].
     #[inline]
-    pub fn subkeys(&self, class: NotifyClass) -> Subkeys {
+    pub fn subkeys(&self, key: &Key<'_>, class: NotifyClass) -> Subkeys {
+        let is_needed = self.notifies_subkeys(class)
+            || class == NotifyClass::HASH && self.store.config.change_feed.may_cover(key.bytes);
+        Subkeys(is_needed.then(Vec::new))
+    }
+
+    #[inline]
+    fn notifies_subkeys(&self, class: NotifyClass) -> bool {
         let enabled = self.store.config.notify_keyspace_events.get();
-        let is_enabled = enabled & NotifyClass::ANY_SUBKEY_CHANNEL.0 != 0;
-        Subkeys((is_enabled && enabled & class.0 != 0).then(Vec::new))
+        enabled & NotifyClass::ANY_SUBKEY_CHANNEL.0 != 0 && enabled & class.0 != 0
     }
 
     /// Adds subkeys to an event of `key`, which has just been queued. A `del` event may
     /// follow it.
     #[inline]
     pub fn attach_subkeys(&mut self, key: &Key<'_>, event: KeyEvent, subkeys: Subkeys) {
-        if subkeys.names().is_empty() {
+        if subkeys.names().is_empty() || !self.notifies_subkeys(event.class()) {
             return;
         }
         let found = self.effects.events.iter_mut().rev().find_map(|queued| match queued {

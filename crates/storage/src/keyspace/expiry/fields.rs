@@ -313,13 +313,16 @@ impl Keyspace<'_> {
             ObjType::Set => (KeyEvent::Sexpired, "SREM"),
             _ => (KeyEvent::Hexpired, "HDEL"),
         };
-        let mut subkeys = self.subkeys(event.class());
+        let mut subkeys = self.subkeys(key, event.class());
         names.iter().for_each(|name| subkeys.push(name));
         self.store.record_expired(key.hash, self.now_ms);
         self.stats.expired_fields.add(names.len() as u64);
+        if kind == ObjType::Set {
+            self.capture_expired_members(key, names);
+        }
         self.record(
             key,
-            Change { event, count: 0, removed: Removed::ExpiredElements { is_empty } },
+            Change { removed: Removed::ExpiredElements { is_empty }, ..Change::new(event, 0) },
         );
         self.attach_subkeys(key, event, subkeys);
         if self.is_logged() {
