@@ -643,8 +643,8 @@ directives! {
     /// Seconds without traffic after which a replication link is closed.
     repl_timeout: Int<Seconds> = int("repl-timeout", 60, 1, INT_MAX),
     // Specific to Tsubame.
-    /// For `tsubame backup`: the server neither expires keys nor delivers change feeds, and makes no
-    /// other write of its own.
+    /// For `tsubame backup`: the server neither expires keys nor delivers change feeds, and makes
+    /// no other write of its own.
     replay_only: Bool = yes_no("replay-only", false).hidden().immutable(),
     /// IP address that this replica announces to its primary.
     replica_announce_ip: Text = text("replica-announce-ip").alias("slave-announce-ip"),

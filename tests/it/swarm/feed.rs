@@ -13,8 +13,8 @@ use crate::support::Reply;
 use crate::support::feed::{Entry, Mirror, parse_entries, wait_for_delivery};
 
 /// The first stream is trimmed only if it takes half of a limit, and the second one all the time. The
-/// third one can borrow memory. The others have partial values and none. The names are those that the
-/// check of blessed keys expects.
+/// third one can borrow memory. The others have partial values and none. The names are those that
+/// the check of blessed keys expects.
 pub(super) const DEFINITIONS: &str = "\
     feed:blessed:all match=*:account:* match=*:brief:* match=*:set:* maxbytes=1gb; \
     feed:blessed:recent match=*:cache:* match=*:hash:* match=*:json maxlen=50 maxbytes=64kb; \

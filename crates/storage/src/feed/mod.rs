@@ -20,6 +20,6 @@ pub use position::Position;
 pub use record::Record;
 pub(crate) use record::RecordWriter;
 
-/// The tools build the copy of a feed's stream in a key with this prefix, and then rename it. Like the
-/// streams themselves, such keys are not captured.
+/// The tools build the copy of a feed's stream in a key with this prefix, and then rename it. Like
+/// the streams themselves, such keys are not captured.
 pub const STAGING_PREFIX: &[u8] = b"tsubame-feed-staging:";

@@ -1,6 +1,6 @@
 //! Imports RDB files into an empty target, for `tsubame backup restore`. The files do not change, so
-//! one pass is enough. Only the stream of a change feed is ever replaced, and only a cache can lose a
-//! key.
+//! one pass is enough. Only the stream of a change feed is ever replaced, and only a cache can lose
+//! a key.
 
 use std::collections::BTreeMap;
 
@@ -128,8 +128,8 @@ impl Restore {
         result
     }
 
-    /// Passes the streams of feeds to `write` before the other keys, whose entries must follow those
-    /// of the backup.
+    /// Passes the streams of feeds to `write` before the other keys, whose entries must follow
+    /// those of the backup.
     async fn copy_keys(
         &self,
         report: &Report,

@@ -236,8 +236,8 @@ impl<'a> Transfer<'a> {
         self.complete(&before).await?.then_some(()).ok_or_else(still_writing)
     }
 
-    /// Copies the functions, the search indexes and the streams of feeds. Returns `true` if the source
-    /// has received no write since `before`.
+    /// Copies the functions, the search indexes and the streams of feeds. Returns `true` if the
+    /// source has received no write since `before`.
     async fn complete(&self, before: &Activity) -> Result<bool> {
         let source = &self.source.deployment;
         functions::copy(source, self.target, self.args.replace, self.losses).await?;

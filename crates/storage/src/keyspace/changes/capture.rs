@@ -117,7 +117,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Reports the elements of a removed hash or set that had expired, and that no sweep had found yet.
+    /// Reports the elements of a removed hash or set that had expired, and that no sweep had found
+    /// yet.
     #[inline(always)]
     pub(crate) fn capture_unswept_fields(&mut self, key: &Key<'_>, removed: &Entry) {
         #[inline(never)]
@@ -318,14 +319,17 @@ fn is_live(expiry: Option<u64>, cutoff_ms: u64) -> bool {
 fn is_partial(feed: &ChangeFeed, entry: &Entry) -> bool {
     let is_small = || {
         !entry.is_stub()
-            && matches!(entry.expanded().obj(), Some(Obj::Hash(it)) if fits(it, 0, SMALL_HASH_BYTES_MAX))
+            && matches!(
+                entry.expanded().obj(),
+                Some(Obj::Hash(it)) if fits(it, 0, SMALL_HASH_BYTES_MAX)
+            )
     };
     entry.kind() == ObjType::Hash
         && (feed.values == FeedValues::Changed || feed.values == FeedValues::Auto && !is_small())
 }
 
-/// Writes the type and the expiry time of a key, and then its value or the reason for omitting that.
-/// The other `write_` functions fail with such a reason.
+/// Writes the type and the expiry time of a key, and then its value or the reason for omitting
+/// that. The other `write_` functions fail with such a reason.
 fn write_described(
     record: &mut RecordWriter<'_>,
     feed: &ChangeFeed,
