@@ -33,7 +33,7 @@ impl FeedStreams {
             // `INFO` replaces the commas in a name, but needs fewer permissions.
             let setting = unless_refused(node.config("change-feed").await)?.unwrap_or_default();
             let defined = setting.split("; ").filter_map(|feed| feed.split(' ').next());
-            for (number, (shown, _)) in info.feeds().enumerate() {
+            for (number, shown) in info.feeds().map(|it| it.stream).enumerate() {
                 let name = defined.clone().find(|it| it.replace(',', "_") == shown);
                 let database = info.part(&format!("feed_{number}"), "db") as u32;
                 streams.insert((database, Key::copy_from_slice(name.unwrap_or(shown).as_bytes())));
