@@ -64,6 +64,11 @@ const READ_SCRIPT: &str = "if redis.call('EXISTS', KEYS[1]) == 0 then return {0,
     if index <= first or index > map['entries-added'] then index, from = first, '-' end \
     return {index, redis.call('XRANGE', KEYS[1], from, '+', 'COUNT', ARGV[3])}";
 
+/// Returns 1 if a stream has never been trimmed.
+const HAS_ALL_SCRIPT: &str = "local info, fields = redis.pcall('XINFO', 'STREAM', KEYS[1]), {} \
+    for n = 1, #info, 2 do fields[info[n]] = info[n + 1] end \
+    return fields['length'] == fields['entries-added'] and 1 or 0";
+
 /// With faults of tiered storage, a larger read would rarely succeed.
 const FOLLOW_COUNT: usize = 20;
 
