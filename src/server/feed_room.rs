@@ -7,10 +7,7 @@ use tsubame_storage::keyspace::{Key, Keyspace};
 
 use super::Server;
 use super::feed_stream::{FREE_DEVICE_PERCENT, find, oldest_needed, recent_size};
-use crate::memory_policy::usable_bytes;
-
-/// Expiry leaves 1/N of the limits of a stream for the entries of commands.
-const HEADROOM_DIVISOR: u64 = 8;
+use crate::memory_policy::{reserve, usable_bytes};
 
 /// Measures a stream that is not cold. Its shard must be latched.
 pub(super) fn update(server: &Server, ks: &Keyspace<'_>, key: &Key<'_>, limits: StreamLimits) {
@@ -22,10 +19,11 @@ pub(super) fn update(server: &Server, ks: &Keyspace<'_>, key: &Key<'_>, limits: 
     let bytes = u128::from(size.bytes) * u128::from(len) / u128::from(size.len.max(1));
     let needed = Amount { len, bytes: u64::try_from(bytes).unwrap_or(u64::MAX) };
     let (free_bytes, may_delay) = free_space(server, db, ks.now_ms);
-    let usable = |limit: u64| limit - limit / HEADROOM_DIVISOR;
+    // Expiry leaves the reserve of each limit for the entries of commands.
+    let usable = |limit: u64| limit - reserve(limit);
     let bytes = size.bytes.saturating_add_signed(free_bytes).min(usable(limits.bytes_max));
     let allowed = Amount { len: usable(limits.len), bytes: bytes.max(usable(limits.bytes)) };
-    let part = |limit: u64| limit / HEADROOM_DIVISOR / server.worker_count() as u64;
+    let part = |limit: u64| reserve(limit) / server.worker_count() as u64;
     let step = Amount { len: part(limits.len), bytes: part(limits.bytes) };
     let room = Room { free: allowed.saturating_sub(needed), step };
     outboxes.with(db, key.bytes, |outbox| {
@@ -38,10 +36,10 @@ pub(super) fn update(server: &Server, ks: &Keyspace<'_>, key: &Key<'_>, limits: 
 }
 
 /// Returns the bytes that expiry may borrow in a database, which can be negative. Also returns
-/// whether expired keys can stay without causing an eviction or a refused write.
+/// whether expired keys can stay without exceeding a limit, including that of the cgroup.
 fn free_space(server: &Server, db: u16, now_ms: u64) -> (i64, bool) {
     let (config, used) = (&server.config, server.memory_above(0));
-    let memory = (config.maxmemory.get(), used, &server.memory.limit_state);
+    let memory = (server.engine.store.compaction.memory_limit(), used, &server.memory.limit_state);
     let quota = (
         config.database_limits.get(db).quota,
         server.engine.store.totals.memory(db),

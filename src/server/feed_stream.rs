@@ -383,7 +383,10 @@ fn mark_loss(
     let affected = groups.iter().filter(|(_, group)| is_affected(group));
     let Some(last_read) = affected.map(|(_, group)| group.last_id).max() else { return Ok(()) };
     let StreamMetadata { first_id, last_id, max_deleted_id, .. } = entries.metadata();
-    let gap_id = outboxes.with(db, key.bytes, |outbox| outbox.gap_id);
+    let gap_id = outboxes.with(db, key.bytes, |outbox| {
+        outbox.expiry.record_loss();
+        outbox.gap_id
+    });
     // Clients can delete entries too.
     let exists = (first_id..=last_id).contains(&gap_id) && gap_id > max_deleted_id;
     if !exists || gap_id <= last_read.max(trimmed_id) {

@@ -406,7 +406,7 @@ fn random_live_key(ks: &mut Keyspace<'_>) -> Option<Vec<u8>> {
         let key = Key::new(&name);
         if ks.expiry_policy == ExpiryPolicy::Delete
             && !ks.is_locked(key.id())
-            && !ks.expiry_needs_read(&key)
+            && !ks.leaves_to_active_expiry(&key)
         {
             ks.delete_if_expired(&key);
             continue;

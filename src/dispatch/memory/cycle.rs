@@ -199,7 +199,7 @@ impl Executor {
             needs_dictionary: db.is_none() && store.compaction.dictionaries.generation() == 0,
             is_overflowing: self.limit_state(db).is_overflowing(self.now_ms),
             write_only_allowance: self.limit_state(db).write_only_allowance(),
-            may_have_garbage: self.worker.cron.garbage.is_due(self.now_ms),
+            may_have_garbage: self.worker.cron.garbage.is_due(db, self.now_ms),
             has_feeds: tier.is_none() && server.config.change_feed.is_set(),
             has_quotas: db.is_none() && server.config.database_limits.has_quotas(),
             is_importing: db.is_none() && store.importing.has_any(),

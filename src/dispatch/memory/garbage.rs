@@ -20,12 +20,20 @@ pub(in crate::dispatch) struct GarbageSearch {
     /// The Unix time at which the last search ended, and the pause that follows it.
     ended_ms: u64,
     pause_ms: u64,
+    /// The databases in which that search has left keys for a change feed. They have no pause.
+    delayed_dbs: Vec<u16>,
 }
 
 impl GarbageSearch {
+    /// Returns `true` if a search may find keys in a database, or in any.
     #[inline]
-    pub(super) fn is_due(&self, now_ms: u64) -> bool {
-        now_ms.abs_diff(self.ended_ms) >= self.pause_ms
+    pub(super) fn is_due(&self, db: Option<u16>, now_ms: u64) -> bool {
+        now_ms.abs_diff(self.ended_ms) >= self.pause_ms || self.has_delayed_keys(db)
+    }
+
+    #[inline]
+    fn has_delayed_keys(&self, db: Option<u16>) -> bool {
+        self.delayed_dbs.iter().any(|it| db.is_none_or(|db| db == *it))
     }
 }
 
@@ -77,12 +85,13 @@ impl Executor {
                 Some(_) => break,
             }
         }
-        let has_missed_keys = |db| retry_ms(db) >= Some(started_ms);
         let search = &mut self.worker.cron.garbage;
         (search.passed_shards, search.started_ms, search.ended_ms) = (0, None, self.now_ms);
-        search.pause_ms =
-            if has_missed_keys(None) { 0 } else { 1000 / ticks_per_second(&server.config) };
-        match is_over && has_missed_keys(cycle.db) {
+        search.pause_ms = 1000 / ticks_per_second(&server.config);
+        let feeds = server.config.change_feed.all();
+        let dbs = feeds.iter().map(|feed| feed.db);
+        search.delayed_dbs = dbs.filter(|db| retry_ms(Some(*db)) >= Some(started_ms)).collect();
+        match is_over && search.has_delayed_keys(cycle.db) {
             true => Err(Shortfall::Waiting),
             false => Err(Shortfall::Exhausted),
         }

@@ -55,7 +55,39 @@ fn matching_keys_wait_invisibly_while_others_expire() {
     wait_until("other keys have expired", || count(client) <= before);
     assert_eq!(call(client, "SCAN 0 COUNT 10000"), r#"["0", ["feed"]]"#);
     assert_eq!(call(client, "KEYS k*") + &call(client, "EXISTS k7"), "[]:0");
+    assert_eq!(call(client, "RANDOMKEY"), r#""feed""#);
     expect_all_expiries(client, 500);
+}
+
+/// Regression test: the sweeps of keys and of fields kept each other in the shard of such a hash.
+#[test]
+fn delayed_hashes_with_expired_fields_do_not_stop_other_keys() {
+    let (_server, mut client) =
+        start_with_group(&["--change-feed", "feed match=k* events=expired maxlen=8"]);
+    let client = &mut client;
+    expire_together(client, 100, "HSET k# a 1 b 2; HPEXPIRE k# 1000 FIELDS 1 a; PEXPIRE k# 1000");
+    wait_until_full(client);
+    run(client, "SELECT 1");
+    expire_together(client, 1000, "SET other# v PX 1");
+    wait_until("other keys have expired", || call(client, "DBSIZE") == ":0");
+    run(client, "SELECT 0");
+    expect_all_expiries(client, 100);
+}
+
+/// Regression test: the writers waited for a search that was always due again.
+#[test]
+fn delay_does_not_hold_up_another_database_at_its_quota() {
+    let feed = ["--change-feed", "feed events=expired maxlen=8"];
+    let limits = ["--database-limits", "1 evict none maxmemory 2mb"];
+    let (_server, mut client) = start_with_group(&[feed, limits].concat());
+    let client = &mut client;
+    expire_together(client, 3000, "SET k# v PX 1");
+    wait_until_full(client);
+    run(client, "SELECT 1");
+    let replies = (0..150).map(|n| call(client, &format!("SETRANGE k{n} 20000 x")));
+    assert!(replies.filter(|reply| reply.starts_with("-OOM")).count() > 20);
+    run(client, "SELECT 0");
+    assert_eq!(stat(client, "gaps"), "0");
 }
 
 #[test]

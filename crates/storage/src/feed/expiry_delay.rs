@@ -35,6 +35,8 @@ pub struct ExpiryDelay {
     /// `None` while nothing is delayed.
     room: Option<Room>,
     is_full: bool,
+    /// Needed entries have been trimmed since the stream last had room.
+    has_loss: bool,
     /// The oldest ID that a group needs. A change of it by consumers is progress.
     pub oldest_needed: Option<StreamId>,
     /// The monotonic time at which the stream was first full after the last progress.
@@ -60,17 +62,19 @@ impl Default for ExpiryDelay {
     /// Has no room, because the stream has not been measured.
     fn default() -> Self {
         let room = Some(Room::default());
-        Self { room, is_full: false, oldest_needed: None, full_since_ms: None, retry_ms: None }
+        Self { room, is_full: false, has_loss: false, oldest_needed: None, full_since_ms: None, retry_ms: None }
     }
 }
 
 impl ExpiryDelay {
     /// Takes a measurement of the stream, at a monotonic time.
     pub fn update(&mut self, room: Room, oldest_needed: StreamId, now_ms: u64) {
-        if self.oldest_needed.replace(oldest_needed) != Some(oldest_needed) {
+        self.is_full = room.free.is_used_up();
+        self.has_loss &= self.is_full;
+        // A group that is slower than the writers never makes room, whatever its progress.
+        if self.oldest_needed.replace(oldest_needed) != Some(oldest_needed) && !self.has_loss {
             self.full_since_ms = None;
         }
-        self.is_full = room.free.is_used_up();
         self.full_since_ms = self.full_since_ms.or(self.is_full.then_some(now_ms));
         let has_timed_out = self.full_since_ms.is_some_and(|since| now_ms >= since + WAIT_MS_MAX);
         self.room = (!has_timed_out).then_some(room);
@@ -90,6 +94,11 @@ impl ExpiryDelay {
     /// Lets keys expire until the next measurement.
     pub fn lift(&mut self) {
         self.room = None;
+    }
+
+    /// Notes that entries were trimmed although a group needed them.
+    pub fn record_loss(&mut self) {
+        self.has_loss = true;
     }
 
     /// Counts appended entries.
@@ -148,5 +157,18 @@ mod tests {
         assert!(!is_delayed(0, 2, 210));
         assert!(!is_delayed(5, 2, 211) && !is_delayed(0, 2, 212), "free memory is no progress");
         assert!(is_delayed(0, 3, 213));
+    }
+
+    #[test]
+    fn progress_does_not_count_from_a_loss_until_there_is_room() {
+        let mut delay = ExpiryDelay::default();
+        delay.record_loss();
+        let mut is_limited = |free: u64, now_s: u64| {
+            let free = Amount { len: free, bytes: 1000 };
+            delay.update(Room { free, step: free }, StreamId::new(now_s, 0), now_s * 1000);
+            delay.room.is_some()
+        };
+        assert!(is_limited(0, 1) && is_limited(0, 60) && !is_limited(0, 61));
+        assert!(is_limited(5, 62) && is_limited(0, 63) && is_limited(0, 200));
     }
 }

@@ -386,7 +386,8 @@ impl Diagnosis<'_> {
             ),
             "full" => self.add(
                 format!("the change feed {stream} is full of unacknowledged entries on {address}"),
-                "Start or add consumers, or delete unused groups. XINFO GROUPS shows their lag",
+                "Start or add consumers, or delete unused groups. XINFO GROUPS shows their lag, \
+                 and XPENDING what they have not acknowledged",
             ),
             _ => {}
         }

@@ -38,11 +38,13 @@ impl ExpiryPolicy {
 /// Number of entries that one step examines.
 const STEP_ENTRIES: usize = 400;
 
-/// The position of active expiry in a shard. The sweeps of keys and of fields restart
-/// independently.
+/// The position of active expiry in a shard.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ExpireCursor {
     keys: KeyCursor,
+    /// The sweep of keys waits for that of fields. A key that it puts back makes its fields due
+    /// again, so the two would otherwise never end together.
+    have_keys_ended: bool,
     /// The first database that may have expired hash fields.
     pub(crate) fields_db: u16,
 }
@@ -84,7 +86,11 @@ impl Keyspace<'_> {
     /// Keys whose values must be read first stay, and are added to `cold` while that has room.
     pub fn active_expire_step(&mut self, shard: usize, cold: &mut ColdExpiries) -> SweepResult {
         let hashes = self.sweep_fields_step(shard);
-        let (ended, keys) = self.sweep_keys_step(shard, cold);
+        let (ended, keys) = match self.shard(shard).expire_cursor.have_keys_ended {
+            true => (true, 0),
+            false => self.sweep_keys_step(shard, cold),
+        };
+        self.shard_mut(shard).expire_cursor.have_keys_ended = ended && hashes > 0;
         let mut result = SweepResult {
             finished: ended && hashes == 0,
             expired: VolatileCounts { keys, hashes },
