@@ -208,8 +208,14 @@ impl Executor {
     }
 
     /// Returns the time for which one step may run without a break, in microseconds.
-    pub(in crate::dispatch) fn step_budget_us(&self) -> u64 {
+    fn step_budget_us(&self) -> u64 {
         budget_us(self.server.config.maxmemory_eviction_tenacity.get())
+    }
+
+    /// Like [`Executor::step_budget_us`], but at most that of the default tenacity. Demotion makes
+    /// progress only while its worker also runs other tasks.
+    pub(in crate::dispatch) fn demotion_budget_us(&self) -> u64 {
+        self.step_budget_us().min(budget_us(10))
     }
 
     #[inline]

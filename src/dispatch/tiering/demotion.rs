@@ -77,7 +77,7 @@ impl Executor {
         // Going further than the target keeps the writes large.
         let goal_bytes = demotion_target_bytes(max) - (WriteBatch::BYTES as u64).min(slack(max));
         let is_urgent = used_bytes > demotion_limit_bytes(max);
-        let budget_us = if is_urgent { self.step_budget_us() } else { TASK_SLICE_US };
+        let budget_us = if is_urgent { self.demotion_budget_us() } else { TASK_SLICE_US };
         let request = ScanRequest { max, used_bytes, goal_bytes, budget_us, flushes: is_urgent };
         let has_more = server.tiering.iter().any(|it| self.scan_for_demotion(it, request));
         Err(if has_more { Shortfall::OutOfTime } else { Shortfall::Exhausted })
@@ -286,7 +286,7 @@ impl Executor {
             self.release();
             *next += 1;
             if next.is_multiple_of(32)
-                && self.micros(self.ticks().wrapping_sub(start)) >= self.step_budget_us()
+                && self.micros(self.ticks().wrapping_sub(start)) >= self.demotion_budget_us()
             {
                 return TaskProgress::More;
             }

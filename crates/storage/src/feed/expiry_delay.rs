@@ -62,7 +62,14 @@ impl Default for ExpiryDelay {
     /// Has no room, because the stream has not been measured.
     fn default() -> Self {
         let room = Some(Room::default());
-        Self { room, is_full: false, has_loss: false, oldest_needed: None, full_since_ms: None, retry_ms: None }
+        Self {
+            room,
+            is_full: false,
+            has_loss: false,
+            oldest_needed: None,
+            full_since_ms: None,
+            retry_ms: None,
+        }
     }
 }
 

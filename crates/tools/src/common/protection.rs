@@ -79,7 +79,8 @@ async fn find_missing_feed(source: Side<'_>, target: Side<'_>) -> Result<Option<
         // The source of an import may deny CONFIG. INFO still names the streams.
         Err(error) if error.reply().is_some() => {
             let mut streams = source.1.feeds().map(|feed| feed.stream);
-            let missing = streams.find(|stream| target.1.feeds().all(|feed| feed.stream != *stream));
+            let missing =
+                streams.find(|stream| target.1.feeds().all(|feed| feed.stream != *stream));
             return Ok(missing.map(str::to_owned));
         }
         wanted => wanted?,
