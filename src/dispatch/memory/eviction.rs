@@ -273,7 +273,10 @@ impl Executor {
             let most = slack(keys).min((BATCH_SHARDS * sampler.run_len()) as u64);
             let evictions = (most / samples).clamp(1, EVICTION_BATCH_MAX as u64);
             self.sample_keys(sampler, (evictions * samples) as usize)?;
-            sampler.sampled_evictions = evictions as usize;
+            // If few samples have records, they are enough to choose only one key.
+            let is_sparse =
+                sampler.needs_records && !sampler.pool.has_at_least(evictions * samples);
+            sampler.sampled_evictions = if is_sparse { 1 } else { evictions as usize };
             return Ok(());
         }
         sampler.pool.clear();
@@ -317,6 +320,7 @@ impl Executor {
         if !self.keyspace(0).sample_for_eviction(
             &shards,
             scope,
+            sampler.needs_records,
             &mut sampler.pool,
             &mut sampler.rng,
         ) {

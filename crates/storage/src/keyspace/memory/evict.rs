@@ -323,11 +323,13 @@ impl<'a> EvictionOrder<'a> {
 
 impl Keyspace<'_> {
     /// Samples some keys in each of the latched `shards`, given with that number, and offers them to
-    /// the pool. Returns `false` if one of the shards has no eligible key.
+    /// the pool. With `needs_records`, it offers only those that take space in tiered storage.
+    /// Returns `false` if one of the shards has no eligible key.
     pub fn sample_for_eviction(
         &mut self,
         shards: &[(usize, usize)],
         scope: EvictionScope,
+        needs_records: bool,
         pool: &mut EvictionPool,
         rng: &mut SmallRng,
     ) -> bool {
@@ -354,7 +356,7 @@ impl Keyspace<'_> {
                     count -= samples;
                     continue;
                 };
-                if let Some(entry) = entry {
+                if let Some(entry) = entry.filter(|it| !needs_records || it.has_records()) {
                     pool.add_best(&mut [(score(scope.policy, access, &entry), db, entry)]);
                 }
                 count -= 1;
@@ -382,6 +384,9 @@ impl Keyspace<'_> {
                 let draws = draws.filter(|it| it.expires_at_ms().is_some());
                 entries.extend(draws.take(count).map(|entry| (0, db, entry)));
             }
+        }
+        if needs_records {
+            entries.retain(|it| it.2.has_records());
         }
         entries.iter_mut().for_each(|it| it.0 = score(scope.policy, access, &it.2));
         pool.add_best(&mut entries);
