@@ -2,7 +2,7 @@
 
 use super::Group;
 use crate::support::{Server, wait_until};
-use crate::tools::cluster::{address, fail, succeed};
+use crate::tools::cluster::{address, fail, finish, spawn, succeed};
 
 const SETTINGS: [(&str, &str); 2] = [("database-limits", "0 evict none"), ("change-feed", "log")];
 
@@ -38,10 +38,25 @@ fn only_the_tool_refuses_a_failover_to_a_member_without_the_protection() {
     group.wait_until_in_sync();
     let [first, protected] = [0, 1].map(|node| address(&group.nodes[node]));
     succeed(&format!("failover {first} {first} --to {protected}"));
-    fail(&format!("failover {first} {protected}"), "lacks the protection");
+    for text in ["lacks the protection", "CLUSTER FAILOVER"] {
+        fail(&format!("failover {first} {protected}"), text);
+    }
     group.wait_until_in_sync();
     group.restart_with(1, "");
     group.wait_for_primary(&[0, 2]);
+}
+
+#[test]
+fn policy_counts_as_protection_beside_eviction_rules() {
+    let mut group = Group::start("--maxmemory-policy allkeys-lru --database-limits 0 evict none");
+    let first = address(&group.nodes[0]);
+    assert_eq!(group.call(1, "CONFIG SET maxmemory-policy noeviction"), "+OK");
+    let problems = finish(spawn(&format!("status {first}")))["problems"].to_string();
+    assert!(problems.contains("has the policy"), "{problems}");
+    // The shared policy would replace the default of the new member, which evicts nothing.
+    assert_eq!(group.call(0, "CLUSTER SHARE CONFIG maxmemory-policy"), "+OK");
+    let new = group.add_node();
+    fail(&format!("add-node {first} {}", address(&group.nodes[new])), "lacks the protection");
 }
 
 /// Regression test: a group never shared its users if a setting had been shared before them.

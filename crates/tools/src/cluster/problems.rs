@@ -7,6 +7,7 @@ use tsubame_base::CompactSort;
 use super::consistency::{self, NodeState};
 use super::plan::has_slots;
 use super::{shared_config, zones};
+use crate::common::protection::exposure;
 use crate::common::topology::{Cluster, Member, unassigned_slots};
 use crate::common::{FeedStats, Info, Result};
 
@@ -70,6 +71,7 @@ pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<
     }
     it.check_zones();
     it.check_eviction_rules();
+    it.check_eviction_policies().await;
     it.check_feeds().await;
     it.check_clocks().await?;
     Ok(it.problems)
@@ -348,6 +350,22 @@ impl Diagnosis<'_> {
                 format!("{address} has the eviction rules {own:?}, but {first} has {expected:?}"),
                 "Give all nodes the same database-limits, or share that setting",
             );
+        }
+    }
+
+    /// Beside a cache, the policy may be all that protects a database.
+    async fn check_eviction_policies(&mut self) {
+        let mut first = None;
+        for (member, _) in self.states.iter().filter(|it| !it.0.info.eviction_rules().is_empty()) {
+            let Ok(node) = &member.node else { continue };
+            let Ok(own) = node.config("maxmemory-policy").await else { continue };
+            let (other, expected) = first.get_or_insert_with(|| (&member.address, own.clone()));
+            if exposure(&own) != exposure(expected) {
+                self.add(
+                    format!("{} has the policy {own}, but {other} has {expected}", member.address),
+                    "Give all nodes the same maxmemory-policy, or share that setting",
+                );
+            }
         }
     }
 

@@ -18,11 +18,17 @@ pub(super) async fn check(members: &[Member], plan: &Plan, shared: &[&str]) -> R
     pairs.extend(plan.replicas.iter().map(|(replica, primary)| (*primary, *replica)));
     pairs.extend(plan.failovers.iter().map(|it| (it.primary, it.replica)));
     pairs.extend(plan.moves.iter().map(|it| (it.source, it.target)));
-    for (from, to) in pairs.into_iter().map(|(from, to)| (&members[from], &members[to])) {
+    for (from, to) in pairs {
+        // `failover --force` also skips the handover, which can lose writes.
+        let alternative = match plan.failovers.iter().any(|it| it.replica == to) {
+            true => "promote it with the command CLUSTER FAILOVER",
+            false => "use --force",
+        };
+        let (from, to) = (&members[from], &members[to]);
         let (Ok(source), Ok(target)) = (&from.node, &to.node) else { continue };
         let shared = if to.is_tsubame() { shared } else { &[] };
         if let Some(problem) =
-            find_missing((source, &from.info), (target, &to.info), shared).await?
+            find_missing((source, &from.info), (target, &to.info), shared, alternative).await?
         {
             return refuse(problem);
         }

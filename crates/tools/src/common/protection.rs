@@ -17,18 +17,19 @@ pub(crate) async fn read_info(node: &Node) -> Result<Info> {
     Ok(Info::parse(&node.call::<String>("INFO", &["memory", "databases", "feeds"]).await?))
 }
 
-/// Describes a setting of `source` that `target` lacks, and the remedy. `shared` names the settings
-/// that the target is going to receive from the cluster.
+/// Describes a setting of `source` that `target` lacks, and the remedies, of which `alternative` is
+/// the second. `shared` names the settings that the target is going to receive from the cluster.
 pub(crate) async fn find_missing(
     source: Side<'_>,
     target: Side<'_>,
     shared: &[&str],
+    alternative: &str,
 ) -> Result<Option<String>> {
     let describe = |what: String, setting: &str| {
         let (from, to) = (&source.0.address, &target.0.address);
-        format!("{to} lacks {what} of {from}. Give it the same {setting}, or use --force")
+        format!("{to} lacks {what} of {from}. Give it the same {setting}, or {alternative}")
     };
-    if let Some((number, policy)) = find_exposed_database(source.1, target, shared).await? {
+    if let Some((number, policy)) = find_exposed_database(source, target, shared).await? {
         let what = format!("the protection ({policy}) of database {number}");
         return Ok(Some(describe(what, &format!("{LIMITS} and {POLICY}"))));
     } else if shared.contains(&FEEDS) {
@@ -41,12 +42,11 @@ pub(crate) async fn find_missing(
 /// Returns a database in which the target can evict more keys, and its policy on the source. A
 /// source without eviction rules does not count: `maxmemory-policy` alone is a choice for a node.
 async fn find_exposed_database<'a>(
-    source: &'a Info,
-    (node, target): Side<'_>,
+    (source_node, source): Side<'a>,
+    (target_node, target): Side<'_>,
     shared: &[&str],
 ) -> Result<Option<(u32, &'a str)>> {
-    let gets_rules = shared.contains(&LIMITS);
-    if source.eviction_rules().is_empty() || gets_rules && shared.contains(&POLICY) {
+    if source.eviction_rules().is_empty() {
         return Ok(None);
     }
     // A database without limits and keys has no line. The connection is in database 0.
@@ -54,20 +54,20 @@ async fn find_exposed_database<'a>(
     for number in source.database_stats().into_keys() {
         policies.insert(number, source.database_part(number, "maxmemory_policy"));
     }
+    let rules = if shared.contains(&LIMITS) { source } else { target };
+    let node = if shared.contains(&POLICY) { source_node } else { target_node };
     let default = node.config(POLICY).await?;
     Ok(policies.into_iter().find(|&(number, policy)| {
-        let has_rule = !matches!(source.database_part(number, "evict"), "" | "default");
-        let theirs = match target.database_part(number, "maxmemory_policy") {
-            _ if gets_rules && has_rule => policy,
-            own if gets_rules || own.is_empty() => &default,
-            own => own,
+        let theirs = match rules.database_part(number, "evict") {
+            "" | "default" => &default,
+            _ => rules.database_part(number, "maxmemory_policy"),
         };
         exposure(theirs) > exposure(policy)
     }))
 }
 
 /// Orders eviction policies by the keys that they can evict.
-fn exposure(policy: &str) -> Option<usize> {
+pub(crate) fn exposure(policy: &str) -> Option<usize> {
     ["noeviction", "volatile", "allkeys"].iter().position(|prefix| policy.starts_with(prefix))
 }
 

@@ -150,7 +150,9 @@ async fn check_protection(source: &Deployment, target: &Deployment) -> Result<Op
     for node in &source.primaries {
         let info = protection::read_info(node).await?;
         for side in target.primaries.iter().zip(&infos) {
-            if let Some(problem) = protection::find_missing((node, &info), side, &[]).await? {
+            if let Some(problem) =
+                protection::find_missing((node, &info), side, &[], "use --force").await?
+            {
                 return Ok(Some(problem));
             }
         }
