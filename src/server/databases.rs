@@ -130,6 +130,12 @@ impl RateSchedule {
         }
     }
 
+    /// Returns the latest time at which the present debt is paid, if small requests take their half
+    /// of the rate.
+    pub fn debt_end_ms(&self, now_ms: u64) -> u64 {
+        now_ms + 2 * self.next_turn_ms(Lane::Large).saturating_sub(now_ms)
+    }
+
     /// Reserves the next turn for `count` commands at `rate` commands per second.
     pub fn reserve(&mut self, lane: Lane, count: u32, rate: u32, now_ms: u64) {
         let earliest = now_ms.saturating_sub(BURST_MS) * NANOS_PER_MS;
@@ -153,7 +159,7 @@ impl RateSchedule {
     pub fn record_large_script(&mut self, script: ScriptId, now_ms: u64) {
         let is_only = now_ms >= self.large_script_until_ms || self.large_script == Some(script);
         self.large_script = is_only.then_some(script);
-        self.large_script_until_ms = self.next_turn_ms(Lane::Large);
+        self.large_script_until_ms = self.debt_end_ms(now_ms);
     }
 }
 
@@ -198,6 +204,7 @@ mod tests {
         };
         assert_eq!([run(1, 100), run(1, 200)], [[true, false, false]; 2]);
         assert_eq!(run(2, 300), [true; 3]);
-        assert_eq!(run(2, 40_000), [false, true, false]);
+        assert_eq!(run(2, 40_000), [true; 3], "small requests may have delayed the payment");
+        assert_eq!(run(2, 70_000), [false, true, false]);
     }
 }

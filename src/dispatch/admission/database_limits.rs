@@ -85,7 +85,7 @@ pub(in crate::dispatch) fn check_in_script(
         let mut schedule = server.databases.get(client.db).schedule.lock();
         schedule.reserve(if size == Lane::Small { limits.lane } else { size }, 1, rate, now_ms);
         if size == Lane::Large {
-            limits.debtor_until_ms = schedule.next_turn_ms(size);
+            limits.debtor_until_ms = schedule.debt_end_ms(now_ms);
             if let Some(script) = limits.script {
                 schedule.record_large_script(script, now_ms);
             }
@@ -153,7 +153,7 @@ fn wait_for_turn(call: &mut Call<'_>) -> CommandResult {
             schedule(db).reserve(lane, batch, rate, now_ms);
         }
         if is_large {
-            limits.debtor_until_ms = schedule(db).next_turn_ms(lane);
+            limits.debtor_until_ms = schedule(db).debt_end_ms(now_ms);
         }
         (limits.db, limits.batch, limits.ready_ms) = (db, batch, now_ms + wait_ms);
         (limits.lane, limits.charged, limits.script) = (lane, count as u32, script);
