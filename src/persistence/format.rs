@@ -25,7 +25,7 @@ pub fn check_element_ttl(cx: &Cx<'_>, kind: ObjType) -> CommandResult {
     if cx.is_replay() || has_element_ttls(format, kind) {
         return Ok(());
     }
-    Err(CommandError::text(format!("{} need rdb-format auto", describe(kind))))
+    Err(CommandError::text(format!("{} need a newer rdb-format, such as auto", describe(kind))))
 }
 
 /// Returns why `CONFIG SET` must refuse this value of `rdb-format`. Stops the command if it has to

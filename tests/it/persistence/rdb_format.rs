@@ -59,7 +59,7 @@ fn clients_cannot_combine_a_format_with_data_that_it_lacks() {
         run(client, &set);
         let restore = client.call(&[&b"RESTORE"[..], b"copy", b"0", &payload]).to_string();
         for reply in kind.writes.iter().map(|line| call(client, line)).chain([restore]) {
-            assert!(reply.ends_with("need rdb-format auto"), "{format}: {reply}");
+            assert!(reply.ends_with("rdb-format, such as auto"), "{format}: {reply}");
         }
         run(client, "SAVE");
     }
