@@ -59,6 +59,40 @@ fn a_full_device_causes_eviction() {
     assert!(info(&server, "used_memory_peak") < 2 * MAXMEMORY);
 }
 
+/// Regression test: the oldest samples had no records, so the device filled up.
+#[test]
+#[ignore = "slow"]
+fn older_resident_keys_do_not_hide_those_on_the_device() {
+    let server = start_limited("64mb", &[ALLKEYS_LRU, &["--maxmemory", "32mb"]].concat());
+    let (client, value) = (&mut server.client(), "x".repeat(60_000));
+    call(client, "DEBUG POPULATE 40000 small 4");
+    for number in 0..2200 {
+        assert_eq!(client.call(&["SET", &key("key", number), &value]).to_string(), "+OK");
+    }
+    let evicted = info(&server, "evicted_keys");
+    assert!((1..5000).contains(&evicted), "{evicted} keys were evicted");
+}
+
+/// The scan counts nodes that wait for their write, which only its own worker can complete.
+#[test]
+fn unlimited_tenacity_does_not_keep_a_worker_in_the_scan() {
+    let options = ["--maxmemory", "8mb", "--maxmemory-eviction-tenacity", "100"];
+    let server = start_limited("64mb", &[ALLKEYS_LRU, &options].concat());
+    let (client, name, element) = (&mut server.client(), "x".repeat(200), "e".repeat(1000));
+    let mut prefixes = (0..).map(|number| format!("{number}{name}"));
+    let mut add_keys = |client: &mut Client| {
+        call(client, &format!("DEBUG POPULATE 250 {} 4", prefixes.next().expect("no end")));
+    };
+    while info(&server, "used_memory") < 6_600_000 {
+        add_keys(client);
+    }
+    for _ in 0..30 {
+        add_keys(client);
+        let reply = client.call(&[&["RPUSH", "log"][..], &[element.as_str(); 250]].concat());
+        assert!(matches!(reply, Reply::Int(_)), "{reply}");
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn large_values_evict_only_a_small_part_of_a_full_device() {
