@@ -384,8 +384,10 @@ fn commands_above_the_rate_wait() {
             scope.spawn(move || pipeline(&mut client, commands));
         }
     });
-    assert_eq!(call(&mut connect(&server, 1), "GET n"), "\"1200\"");
-    // The burst is 100 ms.
+    // A large request waits until the debt is paid. The burst is 100 ms.
+    let reads = [vec![vec!["MULTI"]], vec![vec!["GET", "n"]; 201], vec![vec!["EXEC"]]].concat();
+    let reply = pipeline(&mut connect(&server, 1), reads).pop().expect("EXEC has a reply");
+    assert!(reply.to_string().starts_with("[\"1200\""), "{reply}");
     assert!(started.elapsed() > Duration::from_millis(490));
 }
 
