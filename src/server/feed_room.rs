@@ -46,14 +46,13 @@ fn free_space(server: &Server, db: u16, now_ms: u64) -> (i64, bool) {
         &server.databases.get(db).limit_state,
     );
     let (mut free_bytes, mut may_delay) = (i64::MAX, true);
-    if let Some(tiering) = &server.tiering {
-        let free = |percent| server.free_device_bytes(percent).unwrap_or(0);
-        // Entries reach the device some time after they are appended.
-        free_bytes = free(2 * FREE_DEVICE_PERCENT);
-        may_delay =
-            (free_bytes > 0 || free(FREE_DEVICE_PERCENT) > 0) && !tiering.is_exhausted(used);
+    // Entries reach the device some time after they are appended.
+    let device_bytes = server.free_device_bytes(2 * FREE_DEVICE_PERCENT);
+    if let Some(bytes) = device_bytes {
+        let has_room = bytes > 0 || server.free_device_bytes(FREE_DEVICE_PERCENT) > Some(0);
+        (free_bytes, may_delay) = (bytes, has_room && !server.is_demotion_exhausted(used));
     }
-    let limits = server.tiering.is_none().then_some(memory).into_iter().chain([quota]);
+    let limits = device_bytes.is_none().then_some(memory).into_iter().chain([quota]);
     for (limit, used, state) in limits.filter(|(limit, ..)| *limit > 0) {
         let usable = i64::try_from(usable_bytes(limit)).unwrap_or(i64::MAX);
         free_bytes = free_bytes.min(usable.saturating_sub_unsigned(used));

@@ -36,6 +36,11 @@ impl Server {
         self.tiering.as_ref().map(|tiering| tiering.bytes_below_fill_level(margin_percent))
     }
 
+    /// Returns `true` with tiered storage if too little can be demoted at this usage in bytes.
+    pub fn is_demotion_exhausted(&self, used_bytes: u64) -> bool {
+        self.tiering.as_ref().is_some_and(|tiering| tiering.is_exhausted(used_bytes))
+    }
+
     /// Discards what the demotion scan has found so far, because the data set has been replaced.
     pub fn restart_demotion_scan(&self) {
         self.tiering.iter().for_each(Tiering::restart_scan);
