@@ -131,7 +131,13 @@ fn start_or_resume(call: &mut Call<'_>) -> Result<(), Stop> {
         call.finish_pending()?;
         monitor::feed(call);
     } else {
-        run_with_locks(call)?;
+        if let Err(stop) = run_with_locks(call) {
+            // This attempt may have deleted expired data, which the next one no longer finds.
+            if call.executor.log.write_offset != offset_before {
+                call.client.write_offset = call.executor.log.write_offset;
+            }
+            return Err(stop);
+        }
         if is_resumed && call.command.is_write() {
             // Another worker may have logged its writes.
             call.executor.claim_logged_writes();

@@ -139,6 +139,21 @@ fn replicas_agree_after_writes_that_meet_expired_members() {
     wait_until("the expiry is propagated", || call(theirs, "EXISTS last") == ":0");
 }
 
+/// Regression test: the attempt that removed the members stopped, and `WAIT` did not cover it.
+#[test]
+fn wait_covers_the_members_that_expire_before_a_command_is_offloaded() {
+    let (primary, replica) = (start(&[]), start(&[]));
+    let client = &mut primary.client();
+    replicate(&replica, &primary);
+    run(client, "DEBUG SET-ACTIVE-EXPIRE 0; DEBUG FAULT-INJECTION 30");
+    for _ in 0..30 {
+        run(client, "SADDEX a PX 1 MEMBERS 1 1; WAIT 1 0; DEBUG SLEEP 0.002");
+        replica.while_stopped(|| {
+            assert_replies(client, &[("ZINTERSTORE out 2 a b", ":0"), ("WAIT 1 1", ":0")]);
+        });
+    }
+}
+
 #[test]
 fn ttls_survive_snapshots_and_payloads() {
     for (identity, magic) in [(&[][..], b"REDIS0017"), (AS_VALKEY, b"VALKEY080")] {
