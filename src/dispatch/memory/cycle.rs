@@ -35,6 +35,8 @@ pub(in crate::dispatch) struct Cycle<'a> {
     pub(in crate::dispatch) free_sequence: FreeSequence,
     /// The current step has not run before in this cycle.
     pub(in crate::dispatch) is_first_run: bool,
+    /// `Expire` has left keys for a change feed, because the limit was not exceeded yet.
+    pub(super) has_delayed_expiry: bool,
     pub(in crate::dispatch) sampler: Option<Box<Sampler>>,
     compressor: Option<Compressor<'a>>,
 }
@@ -86,6 +88,7 @@ impl Executor {
             free_sequence: accounting.frees.sequence(),
             usage: self.memory_usage(db),
             is_first_run: true,
+            has_delayed_expiry: false,
             sampler: None,
             compressor: None,
         };
@@ -150,6 +153,8 @@ impl Executor {
             || cycle.db.is_some_and(|db| server.config.database_limits.is_cache(db));
         // The keys of slots that this primary has lost are about to be dropped.
         store.pending_deletion.has_any() && !server.replication.is_replica()
+            // The next cycle deletes those keys.
+            || cycle.has_delayed_expiry
             // The memory of a database falls when a key is removed, and not when it is freed.
             || cycle.db.is_none() && server.memory.accounting.frees.any_since(cycle.free_sequence)
             // A `NOEVICT` import gives up its keys before any database other than a cache does. If it

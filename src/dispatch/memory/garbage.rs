@@ -40,7 +40,7 @@ impl GarbageSearch {
 impl Executor {
     /// Deletes some expired keys, in any shard. Those that wait for a change feed are deleted only
     /// above the limit.
-    pub(super) fn expire_step(&mut self, cycle: &Cycle<'_>) -> Relief {
+    pub(super) fn expire_step(&mut self, cycle: &mut Cycle<'_>) -> Relief {
         let server = self.server.clone();
         let (store, shard_count) = (&server.engine.store, server.engine.store.shards.count());
         let has_feeds = server.config.change_feed.is_set();
@@ -51,6 +51,7 @@ impl Executor {
         } else if retry_ms(None).is_some_and(|at| monotonic_ms() < at + REPEAT_MS) {
             // A feed has recently delayed a key. The cron deletes the other keys.
             // The search stays due, so that it precedes any loss.
+            cycle.has_delayed_expiry = true;
             return Err(Shortfall::Exhausted);
         }
         let started_ms = *self.worker.cron.garbage.started_ms.get_or_insert_with(monotonic_ms);
