@@ -65,7 +65,7 @@ impl Storage {
     }
 
     #[track_caller]
-    fn fail(&self, line: &str, cause: &str) {
+    pub(crate) fn fail(&self, line: &str, cause: &str) {
         let report = self.run(line);
         let error = report["error"].as_str().unwrap_or_default();
         assert!(error.contains(cause), "{line}: {report:#}");
@@ -75,7 +75,7 @@ impl Storage {
     #[track_caller]
     pub(crate) fn restore(&self, options: &str) -> Data {
         let target = start_target();
-        self.succeed(format!("restore URL --to {} {options}", address(&target)).trim_end());
+        self.succeed(format!("restore URL --force --to {} {options}", address(&target)).trim_end());
         remove_gaps(&target);
         data(&[&target])
     }

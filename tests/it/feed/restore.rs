@@ -78,6 +78,8 @@ fn restore_delivers_the_undelivered_records() {
     block_stream(client);
     run(client, "SET k v; MULTI; DEL feed; CLIENT PAUSE 60000 WRITE; EXEC");
     storage.succeed(&format!("create URL --from {}", address(&source)));
+    let plain = start(&[]);
+    storage.fail(&format!("restore URL --to {}", address(&plain)), "lacks the change feed");
     let target = start(FEED);
     storage.succeed(&format!("restore URL --to {}", address(&target)));
     let mut found = events(&mut target.client());

@@ -283,7 +283,10 @@ fn assert_recorded_replies(server: &Server, fixture: &Path) {
 fn assert_restores(fixture: &Path, options: &str) {
     let server = Server::start(&[]);
     run_tool(fixture, "backup verify store");
-    run_tool(fixture, &format!("backup restore store --to 127.0.0.1:{} {options}", server.port));
+    run_tool(
+        fixture,
+        &format!("backup restore store --force --to 127.0.0.1:{} {options}", server.port),
+    );
     assert_recorded_replies(&server, fixture);
 }
 

@@ -65,7 +65,8 @@ fn a_full_device_causes_eviction() {
 fn older_resident_keys_do_not_hide_those_on_the_device() {
     let server = start_limited("64mb", &[ALLKEYS_LRU, &["--maxmemory", "32mb"]].concat());
     let (client, value) = (&mut server.client(), "x".repeat(60_000));
-    call(client, "DEBUG POPULATE 100000 small 4");
+    // The clock of LRU counts seconds.
+    run_all(client, &["DEBUG POPULATE 100000 small 4", "DEBUG SLEEP 1"]);
     for number in 0..2200 {
         assert_eq!(client.call(&["SET", &key("key", number), &value]).to_string(), "+OK");
     }

@@ -80,6 +80,9 @@ pub(super) struct RestoreArgs {
     /// and the keys without the search indexes or compaction rules that the target cannot have.
     #[arg(long)]
     pub(super) allow_gaps: bool,
+    /// Accepts a target that lacks a change feed of the backup.
+    #[arg(long)]
+    pub(super) force: bool,
     /// The directory for temporary files, instead of the system's.
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) work_dir: Option<PathBuf>,

@@ -70,6 +70,9 @@ async fn prepare(session: &Session, args: &RestoreArgs, dir: &WorkDir) -> Result
         paths => plain_files(paths, args)?,
     };
     let is_chosen = args.at.is_some() || !args.id.is_empty() || files[0].slots.is_none();
+    if !args.force {
+        Restore::check_feeds(session, &files, &args.to).await?;
+    }
     let restore = Restore::prepare(session, files, &args.to, args.allow_gaps).await?;
     if restore.key_count == 0 && !is_chosen {
         // A server that replaces a lost one starts a backup of its own, empty data set.

@@ -42,13 +42,13 @@ impl FeedStreams {
         Ok(Self(streams))
     }
 
-    /// Returns the streams of the feeds that the servers had when they saved these files.
-    pub(super) fn of_files(files: &[RdbFile]) -> Result<Self> {
+    /// Returns the streams of the feeds for which the files have a message that `selects` accepts.
+    pub(super) fn of_files(files: &[RdbFile], selects: fn(&Action<'_>) -> bool) -> Result<Self> {
         let mut streams = BTreeSet::new();
         for file in files {
             for bytes in file.feed_messages()? {
                 let name = |it: Message<'_>| (it.db.into(), Key::copy_from_slice(it.stream));
-                streams.extend(Message::parse(&bytes?).map(name));
+                streams.extend(Message::parse(&bytes?).filter(|it| selects(&it.action)).map(name));
             }
         }
         Ok(Self(streams))

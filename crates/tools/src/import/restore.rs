@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use tsubame_storage::feed::Action;
 use tsubame_storage::keyspace::ValueRef;
 use tsubame_storage::rdb;
 use tsubame_storage::stats::human_bytes;
@@ -47,6 +48,27 @@ impl Restore {
         }
     }
 
+    /// Fails if the target lacks a feed that was defined when the files were saved. They have only
+    /// the name of its stream.
+    pub(crate) async fn check_feeds(
+        session: &Session,
+        files: &[RdbFile],
+        address: &str,
+    ) -> Result<()> {
+        let defined = FeedStreams::of(&Self::connect(session, address).await?).await?;
+        let wanted = FeedStreams::of_files(files, |it| {
+            matches!(it, Action::Declare(true) | Action::Add(_))
+        })?;
+        let missing = wanted.iter().filter(|(number, name)| !defined.contains(*number, name));
+        preflight::fail_with(missing.map(|(number, name)| {
+            format!(
+                "{address} lacks the change feed \"{}\" of the backup in database {number}. Define \
+                 it with change-feed, or use --force",
+                name.escape_ascii()
+            )
+        }))
+    }
+
     /// Decodes every key and checks the target, without changing it.
     pub(crate) async fn prepare(
         session: &Session,
@@ -60,7 +82,7 @@ impl Restore {
         let (target, mut databases) = (Self::connect(session, address).await?, BTreeMap::new());
         preflight::fail_with(survey.check_space(report, &target).await?)?;
         let defined = FeedStreams::of(&target).await?;
-        let streams = FeedStreams::of_files(&files)?.union(&defined);
+        let streams = FeedStreams::of_files(&files, |_| true)?.union(&defined);
         for number in &survey.databases | &streams.iter().map(|it| it.0).collect() {
             let mut database = match Target::connect(&target, number, true, ExistingKeys::Refuse)
                 .await
