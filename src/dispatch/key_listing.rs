@@ -9,7 +9,7 @@ use tsubame_base::glob;
 use tsubame_base::protocol::{Reply, RespVersion};
 use tsubame_base::shard::AtomicSlotSet;
 use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_base::sys::{TemporaryMemory, kind};
+use tsubame_base::sys::{TemporaryMemory, allocation_bytes, kind};
 use tsubame_storage::keyspace::{KeyCollector, KeyNames, key_slot};
 
 use super::call::Call;
@@ -147,7 +147,7 @@ impl ShardScanner {
         if progress == TaskProgress::Done {
             self.finish(executor);
         }
-        self.temporary.set(self.names.bytes.capacity());
+        self.temporary.set(allocation_bytes(self.names.bytes.capacity()));
         progress
     }
 

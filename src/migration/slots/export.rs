@@ -15,7 +15,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{Instant, interval, timeout, timeout_at};
 use tsubame_base::shard::WakeSet;
 use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_base::sys::{TemporaryMemory, kind};
+use tsubame_base::sys::{TemporaryMemory, allocation_bytes, kind};
 use tsubame_config::ClientClass;
 use tsubame_consensus::ConsensusError;
 use tsubame_storage::feed::SavedRecords;
@@ -213,7 +213,7 @@ impl Changes {
             self.temporary.set(3 * self.bytes.capacity() + len);
         }
         let result = parts.iter().try_for_each(|part| self.filter.process(part, &mut self.bytes));
-        self.temporary.set(self.bytes.capacity());
+        self.temporary.set(allocation_bytes(self.bytes.capacity()));
         result
     }
 
@@ -577,7 +577,7 @@ impl Export {
                 self.sent_records = records.ok_or(ExportError::NotOwner)?;
                 self.check_feed_target()?;
                 feeds::write_records(&self.sent_records, &mut changes.bytes);
-                changes.temporary.set(changes.bytes.capacity());
+                changes.temporary.set(allocation_bytes(changes.bytes.capacity()));
                 changes.bytes.extend(self.unsent_definitions());
                 changes.bytes.extend(syncslots_command("PAUSED"));
             }

@@ -12,7 +12,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinHandle;
 use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
-use tsubame_base::sys::{TemporaryMemory, kind};
+use tsubame_base::sys::{TemporaryMemory, allocation_bytes, kind};
 use tsubame_cluster::SLOTS;
 use tsubame_storage::aof::commands::{PartWriter, frame_string, write_entry};
 use tsubame_storage::keyspace::{Block, ColdBytes, Entry, EntrySink, Obj, Store};
@@ -110,7 +110,7 @@ impl Chunk {
         let mut entries = std::mem::take(&mut self.stubs);
         store.load_stubs(&mut entries)?;
         entries.iter().for_each(|entry| write_entry(&mut self.bytes, entry));
-        self.temporary.set(self.bytes.capacity());
+        self.temporary.set(allocation_bytes(self.bytes.capacity()));
         Ok(entries.iter().any(has_used_idmp))
     }
 }
@@ -259,7 +259,7 @@ impl Queue {
     fn push(&self, mut chunk: Chunk) {
         chunk.cost = chunk.measure_cost();
         let shared_bytes = chunk.shared.as_ref().map_or(0, |(_, value)| value.heap_bytes());
-        chunk.temporary.set(chunk.bytes.capacity() + shared_bytes);
+        chunk.temporary.set(allocation_bytes(chunk.bytes.capacity()) + shared_bytes);
         self.total.fetch_add(chunk.cost, Ordering::Relaxed);
         let queued = self.queued.fetch_add(chunk.cost, Ordering::Relaxed);
         // Without a receiver the copy is cancelled, and nothing needs to be sent.

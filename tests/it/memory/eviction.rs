@@ -110,9 +110,12 @@ pub(super) fn counted_memory(client: &mut Client) -> u64 {
 fn listing_and_saving_all_keys_evicts_nothing() {
     let server = start("2", "allkeys-lru", &["--latency-tracking", "no"]);
     let client = &mut server.client();
-    set_all(client, &key_names("key:", 30_000), 10, &[]);
+    set_all(client, &key_names("a-key-with-a-long-name:", 60_000), 10, &[]);
     set_maxmemory(client, 100_000);
-    for command in ["KEYS none*", "BGSAVE"] {
+    // The allocator rounds up the buffers of replies, by an amount that depends on their growth.
+    let listings =
+        ["KEYS *", "KEYS *1*", "KEYS *[1-3]", "SCAN 0 COUNT 45000", "SCAN 0 COUNT 99999"];
+    for command in listings.into_iter().chain(["KEYS none*", "BGSAVE"]) {
         assert!(!call(client, command).starts_with('-'));
         wait_until("the save ends", || {
             assert_eq!(call(client, "SET key:0 value"), "+OK");

@@ -5,7 +5,7 @@ use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, Hash};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::{TemporaryMemory, kind};
+use super::{TemporaryMemory, allocation_bytes, kind};
 
 /// The capacity that each buffer of one or two workers retains. It is more than an ordinary round
 /// needs. More workers divide it among themselves.
@@ -139,7 +139,7 @@ impl CapacityCheck {
         if buffer.allocated_len() * item_bytes > kept_bytes {
             buffer.shrink(kept_bytes / item_bytes);
         }
-        self.excess += (buffer.allocated_len() * item_bytes).saturating_sub(self.retained_bytes);
+        self.add_excess(buffer.allocated_len() * item_bytes, self.retained_bytes);
     }
 
     /// Visits a buffer whose whole length is space to write to, and whose contents a shrinking
@@ -151,7 +151,15 @@ impl CapacityCheck {
             buffer.truncate(retained_bytes + self.kept_excess_bytes);
             buffer.shrink_to_fit();
         }
-        self.excess += buffer.capacity().saturating_sub(retained_bytes);
+        self.add_excess(buffer.capacity(), retained_bytes);
+    }
+
+    /// The allocator rounds a capacity up by as much as a quarter, and all of that counts as used.
+    #[inline]
+    fn add_excess(&mut self, capacity_bytes: usize, retained_bytes: usize) {
+        if capacity_bytes > retained_bytes {
+            self.excess += allocation_bytes(capacity_bytes) - retained_bytes;
+        }
     }
 
     /// Excludes from `maxmemory` the excess capacity of the buffers that the `visit` closure

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use tsubame_base::sys::{TemporaryMemory, kind};
+use tsubame_base::sys::{TemporaryMemory, allocation_bytes, kind};
 use tsubame_types::node_tiering::TieredNodes;
 
 use super::code::{RdbType, item};
@@ -81,7 +81,7 @@ impl Pieces<'_, '_> {
         self.buffer.drain(..std::mem::take(&mut self.position));
         self.buffer.extend_from_slice(&piece);
         self.read_bytes += piece.len();
-        self.temporary.set(self.buffer.capacity());
+        self.temporary.set(allocation_bytes(self.buffer.capacity()));
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use tsubame_base::sys::{TemporaryMemory, kind};
+use tsubame_base::sys::{TemporaryMemory, allocation_bytes, kind};
 use tsubame_blocklog::Location;
 use tsubame_types::node_tiering::NodePosition;
 
@@ -102,7 +102,7 @@ impl WriteBatch {
 
     fn update_accounting(&self) {
         let values_bytes = self.values.capacity() * size_of::<PendingValue>();
-        self.temporary.set(self.bytes.capacity() + values_bytes);
+        self.temporary.set(allocation_bytes(self.bytes.capacity()) + values_bytes);
     }
 
     /// Returns the number of records.
