@@ -52,6 +52,19 @@ impl<P: Pointer> Table<P> {
         now_ms: u64,
         budget: usize,
         cursor: u64,
+        expired: impl FnMut(P),
+    ) -> SweepProgress {
+        self.sweep_expired_except(now_ms, budget, cursor, |_| false, expired)
+    }
+
+    /// Like [`Table::sweep_expired`], but leaves the expired entries for which `stays` returns
+    /// `true`. They remain due.
+    pub fn sweep_expired_except(
+        &mut self,
+        now_ms: u64,
+        budget: usize,
+        cursor: u64,
+        mut stays: impl FnMut(&P) -> bool,
         mut expired: impl FnMut(P),
     ) -> SweepProgress {
         let mut sweep = SweepProgress::default();
@@ -75,7 +88,7 @@ impl<P: Pointer> Table<P> {
                 location,
                 |entry| {
                     let expiry = entry.expires_at_ms().unwrap_or(SegmentInfo::NO_EXPIRY);
-                    let is_expired = expiry <= now_ms;
+                    let is_expired = expiry <= now_ms && !stays(entry);
                     if !is_expired {
                         earliest = earliest.min(expiry);
                     }

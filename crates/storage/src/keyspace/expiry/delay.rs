@@ -2,9 +2,31 @@
 
 use tsubame_config::{ChangeFeed, KeyEvent};
 
-use crate::feed::{Amount, ExpiryTurn};
+use crate::feed::{Amount, ExpiryTurn, Outbox};
 use crate::key::Key;
+use crate::keyspace::store::Store;
 use crate::keyspace::view::Keyspace;
+use crate::object::entry::Entry;
+
+/// Returns a test for the expired keys that one step of active expiry leaves in their table. It
+/// asks each feed at most once.
+pub(super) fn delayed_entries(store: &Store, db: u16) -> impl FnMut(&Entry) -> bool {
+    let feeds = &store.config.change_feed;
+    let mut answers = feeds.is_set().then(|| (feeds.all(), Vec::new()));
+    move |entry| {
+        let Some((all, answers)) = &mut answers else { return false };
+        answers.resize(all.len(), None);
+        let is_full = |feed: &ChangeFeed| {
+            let turn = |it: &mut Outbox| it.expiry_turn(Amount::default(), 0);
+            store.outboxes.with(db, feed.stream.as_bytes(), turn) == ExpiryTurn::Delayed
+        };
+        all.iter().zip(answers).any(|(feed, answer)| {
+            feed.selects(KeyEvent::Expired)
+                && feed.covers(db, entry.key_bytes())
+                && *answer.get_or_insert_with(|| is_full(feed))
+        })
+    }
+}
 
 impl Keyspace<'_> {
     /// Returns `true` if a command that only comes across an expired key must not delete it.

@@ -6,6 +6,7 @@
 //! and segments in which nothing is due.
 use tsubame_config::KeyEvent;
 
+use super::delay::delayed_entries;
 use crate::feed::{BATCH_BYTES, ExpiryTurn};
 use crate::key::Key;
 use crate::keyspace::changes::hook::Change;
@@ -121,9 +122,8 @@ impl Keyspace<'_> {
         let position = match is_importing(table) {
             true => 0,
             false => {
-                data.db_mut(db).sweep_expired(table, now_ms, position, STEP_ENTRIES, |entry| {
-                    removed.push(entry);
-                })
+                let (stays, remove) = (delayed_entries(store, db), |entry| removed.push(entry));
+                data.db_mut(db).sweep_expired(table, now_ms, position, STEP_ENTRIES, stays, remove)
             }
         };
         let table = table + usize::from(position == 0);

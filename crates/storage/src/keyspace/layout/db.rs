@@ -396,7 +396,8 @@ impl Db {
         Some(RemovedTables { tables: Box::new([table]), snapshot })
     }
 
-    /// Removes expired entries from one table and passes each to `on_removed`.
+    /// Removes the expired entries that `stays` rejects from one table, and passes each to
+    /// `on_removed`.
     ///
     /// Examines about `budget` entries starting at `cursor`. Returns the next cursor, or 0 at the
     /// end of the table.
@@ -406,12 +407,13 @@ impl Db {
         now_ms: u64,
         cursor: u64,
         budget: usize,
+        stays: impl FnMut(&Entry) -> bool,
         mut on_removed: impl FnMut(Entry),
     ) -> u64 {
         self.close_entry(None);
         let Some(table) = self.tables.get_mut(id) else { return 0 };
         let (mut removed_count, snapshot, listings) = (0, &mut self.snapshot, &mut self.listings);
-        let next = table.sweep_expired(now_ms, budget, cursor, |mut entry| {
+        let next = table.sweep_expired_except(now_ms, budget, cursor, stays, |mut entry| {
             if let Some(snapshot) = snapshot {
                 snapshot.copy_before_write(id, &mut entry);
             }
