@@ -74,7 +74,7 @@ fn load(ks: &mut Keyspace<'_>, key: &Key<'_>) -> Result<(), CommandError> {
 /// Adds the missing groups at the end of the stream. After `SWAPDB`, the key can exist.
 fn restore(ks: &mut Keyspace<'_>, Saved { name, last_id, groups }: &Saved) {
     let key = Key::new(&name.key);
-    ks.store.outboxes.with(name.db, key.bytes, |outbox| outbox.gap_id = StreamId::ZERO);
+    ks.store.outboxes.with(name.db, key.bytes, |outbox| outbox.gaps.clear());
     // Deliveries to such a key fail too, which is reported.
     let is_usable = ks.peek(&key).is_none_or(|found| found.kind() == ObjType::Stream);
     if !is_usable || load(ks, &key).is_err() {

@@ -9,8 +9,8 @@ use tsubame_storage::feed::{Amount, FeedStats, Measurement, Outbox, Record};
 use tsubame_storage::keyspace::{Change, FromConfig, Key, KeyEvent, Keyspace, Obj, ObjType};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode, TieredNodes};
 use tsubame_types::stream::{
-    Field, Group, RefPolicy, Stream, StreamId, StreamMetadata, StreamNodeLimits, TrimOptions,
-    TrimStrategy,
+    Entries, Field, Group, RefPolicy, Stream, StreamId, StreamMetadata, StreamNodeLimits,
+    TrimOptions, TrimStrategy,
 };
 
 use super::command::{CommandError, CommandResult};
@@ -149,6 +149,19 @@ pub fn oldest_needed(Stream { entries, groups, .. }: &Stream) -> Option<StreamId
     groups.iter().map(|(_, group)| oldest(group)).min()
 }
 
+/// Returns the ID for a `gap` that a read by a group must start with, although it is no longer in the
+/// stream. A group that stays slower than the writers would otherwise never reach one.
+pub fn take_missed_gap(
+    server: &Server,
+    (db, key): (u16, &[u8]),
+    (name, group): (&[u8], &Group),
+    entries: &Entries,
+) -> Option<StreamId> {
+    let is_overtaken = server.config.change_feed.has_stream(db, key)
+        && server.engine.store.outboxes.with(db, key, |it| it.gaps.take_overtaken(name));
+    group.last_id.next().filter(|id| is_overtaken && *id < entries.metadata().first_id)
+}
+
 /// Counts the entries that the groups lose when a whole stream is removed. Returns `true` if there
 /// are any.
 pub fn count_removal(ks: &Keyspace<'_>, key: &Key<'_>, stream: &Stream) -> bool {
@@ -224,8 +237,8 @@ fn enforce_limits(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, limits:
     if let Some(stream) = find(ks, key).filter(|stream| pending_count(stream) > limits.pending) {
         // Each group can keep an equal part of the pending IDs, which has room for the gap.
         let pending_max = (limits.pending as usize / stream.groups.len()).saturating_sub(1);
-        let is_affected = |group: &Group| group.pending().len() > pending_max;
-        if mark_loss(server, ks, key, is_affected, StreamId::ZERO).is_ok() {
+        let is_affected = |group: &Group, _| group.pending().len() > pending_max;
+        if mark_loss(server, ks, key, is_affected, |_, _| StreamId::ZERO).is_ok() {
             release_pending(ks, key, pending_max);
         }
     }
@@ -343,11 +356,18 @@ fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) -> 
     let is_approximate = server.engine.store.is_tiered();
     let end_of = |stream: &Stream| stream.entries.last_trimmed_id(len_max, is_approximate);
     let Some(end) = find(ks, key).and_then(end_of) else { return false };
-    let is_affected = |group: &Group| {
+    let is_affected = |group: &Group, end: StreamId| {
         group.last_id < end || group.pending().keys().next().is_some_and(|id| *id <= end)
     };
+    let end_after = |stream: &Stream, added: u64| match added {
+        0 => end,
+        _ => {
+            let len_max = len_max.saturating_sub(added);
+            stream.entries.last_trimmed_id(len_max, is_approximate).unwrap_or(end)
+        }
+    };
     // A stream that accepts no gap accepts no other entries either, so it does not grow.
-    if mark_loss(server, ks, key, is_affected, end).is_err() {
+    if mark_loss(server, ks, key, is_affected, end_after).is_err() {
         return false;
     }
     let Ok(Some(stream)) = ks.write_no_touch::<Stream>(key) else { return false };
@@ -368,33 +388,47 @@ fn trim(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, len_max: u64) -> 
     trimmed > 0
 }
 
-/// Gives an unread `gap` to the groups that are about to lose entries. An earlier one serves if
-/// none of them has read it, and if it follows `trimmed_id`, the last ID that is going to be
-/// removed.
+/// Gives an unread `gap` to each group that is about to lose entries. An earlier one serves if the
+/// group has not read it, and if it stays. `end` returns the last ID that is going to be removed if
+/// a number of entries is appended first.
 fn mark_loss(
     server: &Server,
     ks: &mut Keyspace<'_>,
     key: &Key<'_>,
-    is_affected: impl Fn(&Group) -> bool,
-    trimmed_id: StreamId,
+    is_affected: impl Fn(&Group, StreamId) -> bool,
+    end: impl Fn(&Stream, u64) -> StreamId,
 ) -> CommandResult {
     let (db, outboxes) = (ks.db, &server.engine.store.outboxes);
-    let Some(Stream { entries, groups, .. }) = find(ks, key) else { return Ok(()) };
-    let affected = groups.iter().filter(|(_, group)| is_affected(group));
-    let Some(last_read) = affected.map(|(_, group)| group.last_id).max() else { return Ok(()) };
+    let Some(stream @ Stream { entries, groups, .. }) = find(ks, key) else { return Ok(()) };
     let StreamMetadata { first_id, last_id, max_deleted_id, .. } = entries.metadata();
-    let gap_id = outboxes.with(db, key.bytes, |outbox| {
-        outbox.expiry.record_loss();
-        outbox.gap_id
-    });
     // Clients can delete entries too.
-    let exists = (first_id..=last_id).contains(&gap_id) && gap_id > max_deleted_id;
-    if !exists || gap_id <= last_read.max(trimmed_id) {
-        let (buffer, loader) = (&mut Vec::new(), &mut NodeLoader::unlimited(ReadMode::OnWorker));
-        let gap = Record::gap(buffer, ks.now_ms, "trimmed");
-        let gap_id = add_entries(server, ks, key, std::iter::once(gap), loader)?;
-        outboxes.with(db, key.bytes, |outbox| outbox.gap_id = gap_id);
+    let exists = |id: StreamId| (first_id..=last_id).contains(&id) && id > max_deleted_id;
+    let without_gap = |end: StreamId| {
+        let affected = groups.iter().filter(|(_, group)| is_affected(group, end));
+        let mut affected = Vec::from_iter(affected.map(|(name, group)| (name, group.last_id)));
+        if !affected.is_empty() {
+            outboxes.with(db, key.bytes, |outbox| {
+                outbox.expiry.record_loss();
+                affected.retain(|(name, last_read)| {
+                    let gap_id = outbox.gaps.last_id(name);
+                    !gap_id.is_some_and(|id| exists(id) && id > end.max(*last_read))
+                });
+            });
+        }
+        affected
+    };
+    if without_gap(end(stream, 0)).is_empty() {
+        return Ok(());
     }
+    let (names, positions): (Vec<_>, Vec<_>) = without_gap(end(stream, 1)).into_iter().unzip();
+    let (buffer, loader) = (&mut Vec::new(), &mut NodeLoader::unlimited(ReadMode::OnWorker));
+    let gap = Record::trimmed(buffer, ks.now_ms, &names);
+    let names = Vec::from_iter(names.into_iter().map(<[u8]>::to_vec));
+    outboxes.with(db, key.bytes, |outbox| outbox.gaps.retain(|name| groups.get(name).is_some()));
+    let gap_id = add_entries(server, ks, key, std::iter::once(gap), loader)?;
+    outboxes.with(db, key.bytes, |Outbox { gaps, .. }| {
+        names.iter().zip(positions).for_each(|(name, read)| gaps.insert(name, read, gap_id));
+    });
     Ok(())
 }
 

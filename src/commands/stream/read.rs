@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, escape_arg, parse_i64};
+use tsubame_storage::feed::Record;
 use tsubame_storage::keyspace::{BlockedKind, Change, KeyEvent, Typed};
 use tsubame_types::node_tiering::NodeLoader;
 use tsubame_types::stream;
@@ -17,6 +18,7 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, FindKeys, Flags, Group,
     KeyFlags, KeyPosition, KeyPositions, KeySpec, Run, Stop, TimeoutReply, int_arg,
 };
+use crate::server::feed_stream::take_missed_gap;
 
 const STREAMS: Arg =
     Arg::block("streams", &[Arg::key("key").multiple(), Arg::string("id").multiple()])
@@ -532,7 +534,7 @@ fn read_as_group(
     reader: GroupReader<'_>,
     (count, budget): (usize, &mut ReplyBudget),
 ) -> Result<(bool, Option<u64>), CommandError> {
-    let (key, now_ms) = (cx.ks.key(name), cx.ks.now_ms);
+    let (db, key, now_ms) = (cx.ks.db, cx.ks.key(name), cx.ks.now_ms);
     let mut changes = PelChanges::new(&cx.ks);
     let Some(Stream { entries, groups, .. }) = read_for_update(&mut cx.ks, &key)? else {
         return Ok((false, None));
@@ -573,7 +575,11 @@ fn read_as_group(
             }
             Position::Undelivered => {
                 is_active = !reader.no_ack || claimed.as_ref().is_some_and(|all| !all.is_empty());
-                let options = DeliveryOptions { delivery, no_ack: reader.no_ack, claimed };
+                let missed_gap =
+                    take_missed_gap(cx.server, (db, name), (reader.group, group), entries)
+                        .map(|id| (id, reader.group));
+                let options =
+                    DeliveryOptions { delivery, no_ack: reader.no_ack, claimed, missed_gap };
                 deliver(
                     &mut cx.reply,
                     entries,
@@ -606,11 +612,13 @@ fn read_as_group(
 }
 
 /// How entries are delivered to a consumer.
-struct DeliveryOptions {
+struct DeliveryOptions<'a> {
     delivery: PendingEntry,
     no_ack: bool,
     /// With CLAIM, the idle entries to deliver before new ones.
     claimed: Option<Vec<(StreamId, PendingEntry)>>,
+    /// In a change feed, the ID and the group of a `gap` that precedes all entries.
+    missed_gap: Option<(StreamId, &'a [u8])>,
 }
 
 /// Delivers the claimed entries, followed by those that the group has not read yet.
@@ -619,11 +627,17 @@ fn deliver(
     entries: &Entries,
     (group, changes): (&mut stream::Group, &mut PelChanges),
     (count, budget): (usize, &mut ReplyBudget),
-    DeliveryOptions { delivery, no_ack, claimed }: DeliveryOptions,
+    DeliveryOptions { delivery, no_ack, claimed, missed_gap }: DeliveryOptions<'_>,
 ) {
     let (mark, with_delivery_info) = (reply.defer_len(), claimed.is_some());
     let mut delivered = 0;
-    for old in claimed.into_iter().flatten() {
+    if let Some((id, group)) = missed_gap.filter(|_| budget.try_consume(reply)) {
+        let buffer = &mut Vec::new();
+        let gap = Record::trimmed(buffer, delivery.delivered_at_ms, &[group]);
+        write_record(reply, id, gap, with_delivery_info);
+        delivered += 1;
+    }
+    for old in claimed.into_iter().flatten().take(count - delivered) {
         if !budget.try_consume(reply) {
             break;
         }
@@ -647,6 +661,21 @@ fn deliver(
         delivered += 1;
     }
     reply.end_array(mark, delivered);
+}
+
+/// Writes a record of a change feed as an entry that is delivered for the first time.
+fn write_record(reply: &mut Reply<'_>, id: StreamId, record: Record<'_>, with_delivery_info: bool) {
+    reply.array(if with_delivery_info { 4 } else { 2 });
+    write_id(reply, id);
+    reply.array(record.fields().count() * 2);
+    for (name, value) in record.fields() {
+        reply.bulk(name);
+        reply.bulk(value);
+    }
+    if with_delivery_info {
+        reply.int(0);
+        reply.int(0);
+    }
 }
 
 /// Writes the consumer's pending entries after `id` and increments their delivery counts.

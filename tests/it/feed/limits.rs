@@ -71,6 +71,42 @@ fn each_loss_is_followed_by_a_gap_that_the_group_has_not_read() {
 }
 
 #[test]
+fn group_that_stays_slower_than_the_writers_receives_gaps() {
+    let server = start(&["--change-feed", "feed maxlen=20"]);
+    let client = &mut server.client();
+    run(client, "XGROUP CREATE feed g $ MKSTREAM");
+    let mut read = Vec::new();
+    for _ in 0..12 {
+        // Each batch replaces the stream, so the group would only ever see the start of one.
+        client.call(&["EVAL", "for n = 1, 30 do redis.call('INCR', 'n') end", "0"]);
+        wait_for_delivery(client);
+        read.extend(summarize(&consume(client, "g", 2)));
+    }
+    assert!(read.iter().filter(|it| *it == "trimmed").count() >= 10, "{read:?}");
+    assert_eq!(call(client, "XPENDING feed g - + 9"), "[]");
+    let rest = summarize(&consume(client, "g", 99));
+    assert_eq!(rest[rest.len() - 2..], ["360", "trimmed"], "the group skips nothing");
+}
+
+#[test]
+fn gap_names_the_groups_that_have_lost_entries() {
+    let server = start(&["--change-feed", "feed maxlen=4"]);
+    let client = &mut server.client();
+    for group in ["absent", "late", "prompt"] {
+        run(client, &format!("XGROUP CREATE feed {group} $ MKSTREAM"));
+    }
+    let mut gaps = Vec::new();
+    for n in 1..=6 {
+        write(client, 1);
+        // This group loses only the entry that the first gap displaces.
+        (n == 1).then(|| consume(client, "late", 1));
+        let read = consume(client, "prompt", 9);
+        gaps.extend(read.iter().map(|it| it.describe()).filter(|it| it.starts_with("gap")));
+    }
+    assert_eq!(gaps, ["gap reason=trimmed g:absent= g:late="]);
+}
+
+#[test]
 fn every_limit_leaves_a_gap() {
     let tiered = [DEMOTE_ALL, &["--change-feed", "feed maxbytes=256kb"]].concat();
     for options in [
@@ -197,7 +233,7 @@ fn unread_entries_use_free_memory_until_other_keys_need_it() {
     (0..480).for_each(|n| run(client, &format!("SETRANGE other{n} 48000 x")));
     wait_for_length(client, 60..=200);
     assert!(number(client, "trimmed_unread") >= 200);
-    assert!(entries(client).iter().any(|entry| entry.describe() == "gap reason=trimmed"));
+    assert!(entries(client).iter().any(|entry| entry.describe() == "gap reason=trimmed g:g="));
 }
 
 #[test]

@@ -22,8 +22,7 @@ pub(super) const DEFINITIONS: &str = "\
     feed:blessed:changed match=*:hash:* values=changed; \
     feed:blessed:names match=*:hash:* match=*:cache:* values=none maxlen=50";
 
-/// The streams that have the group `slow`. The first one also has the group `absent`, whose gaps
-/// could hide a missing one.
+/// The streams that have the group `slow`. The first one also has the group `absent`.
 const CONSUMED: [&str; 2] = ["feed:blessed:recent", "feed:blessed:borrowing"];
 
 /// Starts the scripts below. It fails if a group has lost entries and has no unread gap.
@@ -36,7 +35,8 @@ const CHECK_GAPS: &str = "local function fields(list) local map = {} \
     if (group['entries-read'] or math.huge) < stream['entries-added'] - stream.length then \
     local has_gap, from = false, '(' .. group['last-delivered-id'] \
     for _, entry in ipairs(redis.call('XRANGE', KEYS[1], from, '+')) do \
-    has_gap = has_gap or entry[2][6] == 'gap' end \
+    local is_named = #entry[2] == 8 or fields(entry[2])['g:' .. group.name] \
+    has_gap = has_gap or entry[2][6] == 'gap' and is_named end \
     if not has_gap then return redis.error_reply('NOGAP for the group ' .. group.name) end end end ";
 
 /// Arguments: a consumer, how many entries it reads and acknowledges, and whether the group

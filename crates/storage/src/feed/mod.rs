@@ -5,6 +5,7 @@
 //! delivered.
 
 mod expiry_delay;
+mod gaps;
 mod message;
 mod outbox;
 mod position;
@@ -12,6 +13,7 @@ mod record;
 
 pub(crate) use expiry_delay::ExpiryTurn;
 pub use expiry_delay::{Amount, ExpiryDelay, Room};
+pub use gaps::Gaps;
 pub use message::{Action, Message, StreamName};
 pub use outbox::{
     BATCH_BYTES, Batch, BatchEnd, FeedStats, Measurement, Outbox, Outboxes, SavedRecords,

@@ -9,6 +9,7 @@ use tsubame_base::sys::{Buffer, TemporaryMemory, allocation_bytes, kind, monoton
 use tsubame_types::stream::StreamId;
 
 use super::expiry_delay::{Amount, ExpiryDelay, ExpiryTurn};
+use super::gaps::Gaps;
 use super::message::{Action, Message, StreamName};
 use super::position::Position;
 use super::record::Record;
@@ -83,8 +84,8 @@ pub struct Outbox {
     /// Why the last delivery has failed.
     pub error: Option<String>,
     pub stats: FeedStats,
-    /// The ID of the last `gap` that a trim has appended to a stream on this node, or zero.
-    pub gap_id: StreamId,
+    /// Empty unless the stream is on this node.
+    pub gaps: Gaps,
     pub expiry: ExpiryDelay,
     memory: TemporaryMemory<kind::Feeds>,
 }
@@ -205,7 +206,7 @@ impl Outboxes {
         for outbox in &mut state.outboxes {
             outbox.remove_first(outbox.records.len());
             (outbox.is_declared, outbox.receipt, outbox.term_start) = (false, None, None);
-            outbox.gap_id = StreamId::ZERO;
+            outbox.gaps.clear();
             outbox.expiry.reset();
         }
         self.apply(&mut state, messages, 0);
@@ -258,7 +259,7 @@ impl Outboxes {
                 is_defined && !is_local && !is_replica && now_ms >= outbox.next_probe_ms;
             outbox.was_defined |= is_defined;
             if is_replica || !is_local {
-                outbox.gap_id = StreamId::ZERO;
+                outbox.gaps.clear();
             }
             if !is_defined || !is_local {
                 outbox.expiry.disable();
@@ -347,7 +348,7 @@ impl Outbox {
             keeps_term_until_ms: 0,
             error: None,
             stats: FeedStats::default(),
-            gap_id: StreamId::ZERO,
+            gaps: Gaps::default(),
             expiry: ExpiryDelay::default(),
             memory: TemporaryMemory::default(),
         }

@@ -17,6 +17,8 @@ const NO_SLOT: u16 = u16::MAX;
 
 const LONG_STRING: u8 = u8::MAX;
 
+const GROUP_NAMES_BYTES_MAX: usize = 4096;
+
 /// A record that is known to be valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Record<'a>(pub(super) &'a [u8]);
@@ -40,6 +42,16 @@ impl<'a> Record<'a> {
     pub fn gap(buffer: &'a mut Vec<u8>, time_ms: u64, reason: &str) -> Self {
         RecordWriter::start(buffer, None, rand::random(), (time_ms, "gap"))
             .field("reason", reason.as_bytes());
+        Self(buffer)
+    }
+
+    /// Encodes a `gap` for entries that were trimmed before these consumer groups had them. One
+    /// without names concerns all groups, so very long lists are omitted.
+    pub fn trimmed(buffer: &'a mut Vec<u8>, time_ms: u64, groups: &[&[u8]]) -> Self {
+        Record::gap(buffer, time_ms, "trimmed");
+        if groups.iter().map(|name| name.len() + 1).sum::<usize>() <= GROUP_NAMES_BYTES_MAX {
+            groups.iter().for_each(|name| RecordWriter(buffer).element("g:", name, b""));
+        }
         Self(buffer)
     }
 
