@@ -193,6 +193,30 @@ fn hot_commands_do_not_allocate() {
     }
 }
 
+/// Queuing a command would allocate a copy of its arguments.
+#[test]
+fn pipelined_transactions_with_messages_or_scripts_queue_nothing() {
+    const COUNT: usize = 1600;
+    let mut stream = lock_server();
+    for command in [&["PUBLISH", "done", "1"][..], &["EVAL", "return 0", "0"]] {
+        let mut allocations = |set_count: usize| {
+            let sets = encode_request(&["SET", "key:000000000001", "v"]).repeat(set_count);
+            let (multi, exec) = (encode_request(&["MULTI"]), encode_request(&["EXEC"]));
+            let batch = [multi, sets, encode_request(command), exec].concat().repeat(16);
+            let reply_bytes = 16 * (22 + 14 * set_count);
+            let runs = (0..5).map(|_| {
+                let before = ALLOCATIONS.load(Ordering::Relaxed);
+                exchange(&mut stream, &batch, reply_bytes, COUNT / 16);
+                ALLOCATIONS.load(Ordering::Relaxed) - before
+            });
+            runs.min().expect("there are runs") / COUNT as u64
+        };
+        // A script needs an undo log for the key.
+        let (few, many) = (allocations(1), allocations(8));
+        assert!(many < few + 4, "{command:?}: {few} and {many} allocations");
+    }
+}
+
 #[test]
 fn pipeline_costs_one_read_and_one_write() {
     let mut stream = lock_server();

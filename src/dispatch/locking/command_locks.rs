@@ -101,7 +101,7 @@ impl Call<'_> {
     }
 
     /// Returns `true` if a transaction is running on a cluster node that accepts writes.
-    fn is_cluster_writable(&self) -> bool {
+    pub(in crate::dispatch) fn is_cluster_writable(&self) -> bool {
         let cluster = self.server().sharding().filter(|_| self.executor.transaction.is_on_fiber());
         cluster.is_some_and(|it| it.map().is_ok() && it.is_writable(self.executor.ticks()))
     }

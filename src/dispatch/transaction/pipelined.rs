@@ -8,13 +8,13 @@ use tsubame_consensus::Admission;
 use tsubame_storage::keyspace::{Key, KeyHint};
 use tsubame_types::table::hash_bytes;
 
-use super::exec;
+use super::{ClusterAccess, exec};
 use crate::dispatch::admission::Restrictions;
 use crate::dispatch::call::{Call, Origin, record_call};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::reporting::monitor;
 use crate::server::Client;
-use crate::server::command::{Command, Flags, Run, WaitReason};
+use crate::server::command::{Command, Flags, Run, Stop, WaitReason};
 use crate::session::ClientFlags;
 
 /// A command, its arguments, and the slot of its key if it is a single-key command.
@@ -24,9 +24,14 @@ type Request<'a> = (&'static Command, Args<'a>, Option<u16>);
 #[inline]
 pub fn is_pipelinable(command: &Command, argument_count: usize) -> bool {
     let spec = command.spec;
-    matches!(spec.run, Run::OnShard(_))
+    let is_supported = match spec.run {
+        Run::OnShard(_) | Run::Script { .. } => !command.flags.intersects(Flags::PUBSUB),
+        Run::Local(_) => spec.publishes() && spec.keys.is_empty(),
+        _ => false,
+    };
+    is_supported
         && spec.arity.accepts(argument_count)
-        && !command.flags.intersects(Flags::NO_MULTI | Flags::PUBSUB | Flags::ADMIN)
+        && !command.flags.intersects(Flags::NO_MULTI | Flags::ADMIN)
 }
 
 /// Returns `false` if the state of the client or the server rules out a pipelined transaction.
@@ -66,29 +71,56 @@ pub fn run_pipelined<'a>(
     let (start, offset_before) = (executor.ticks(), executor.log.write_offset);
     executor.refresh_clock(start);
     let flags = load_keys(executor, client, requests.clone());
+    let has_script = requests.clone().any(|it| matches!(it.0.spec.run, Run::Script { .. }));
+    // A long transaction should not lose its work, or its position in the lock table.
+    if has_script && client.was_long == Some(true) {
+        return Ok(false);
+    }
     executor.begin_key_section().map_err(|_| WaitReason::Latch)?;
-    if !can_run_pipelined(executor, client) || !is_admitted(executor, flags) {
+    let checked_flags = if has_script { flags | Flags::WRITE | Flags::DENYOOM } else { flags };
+    if !can_run_pipelined(executor, client) || !is_admitted(executor, checked_flags) {
         executor.end_section();
         return Ok(false);
     }
-    let mut reply = Reply::new(out, client.resp);
+    let (multi_start, mut reply) = (out.len(), Reply::new(out, client.resp));
     reply.ok();
     (0..requests.len()).for_each(|_| reply.raw(b"+QUEUED\r\n"));
-    record_call(executor, &client.info, multi.0, &multi.1, (0, "+OK\r\n".len()));
-    client.commands += 1;
     client.set_last_command(Some(exec.0));
 
-    let (reply_start, mut next_key) = (out.len(), 0);
+    let (reply_start, command_count, mut next_key) = (out.len(), client.commands, 0);
     let commands = requests.map(move |(command, args, slot)| {
         let first_key = next_key;
         next_key += slot.map_or_else(|| command.keys(&args).map_or(0, |it| it.len() as u32), |_| 1);
-        (command, args, Some(first_key))
+        (command, args, (!has_script).then_some(first_key))
     });
-    executor.transaction.forbid_restart();
+    let will_write = flags.intersects(Flags::WRITE);
+    let run =
+        &mut |call: &mut Call<'_>| exec::run_unless_modified(call, commands.clone(), will_write);
     let call = &mut Call::new(executor, client, exec.0, &exec.1, out, Origin::Client);
-    let result = exec::run_unless_modified(call, commands, flags.intersects(Flags::WRITE));
-    result.expect("a transaction that has all its keys and no cold values does not stop");
+    let result = if !has_script {
+        call.executor.transaction.forbid_restart();
+        run(call).expect("a transaction that has all its keys and no cold values does not stop");
+        Ok(())
+    } else if call.server().sharding().is_none() {
+        call.run_attempt(run)
+    } else if call.is_cluster_writable() {
+        call.executor.transaction.attempt.cluster_access = ClusterAccess::Write;
+        call.run_attempt(run)
+    } else {
+        Err(Stop::Retry)
+    };
     call.executor.end_section();
+    if result.is_err() {
+        // It has been rolled back. The general path restarts it as often as necessary.
+        executor.drop_reply(out, multi_start);
+        executor.stats.transaction_retries.add(1);
+        client.commands = command_count;
+        executor.transaction.reset();
+        executor.effects.locks.reset();
+        return Ok(false);
+    }
+    record_call(call.executor, &call.client.info, multi.0, &multi.1, (0, "+OK\r\n".len()));
+    call.client.commands += 1;
     call.finish(Ok(()), start, reply_start).expect("the call has succeeded");
     monitor::feed(call);
     client.was_long = Some(executor.transaction.has_suspended());
@@ -152,6 +184,7 @@ fn is_admitted(executor: &Executor, flags: Flags) -> bool {
             };
             (!server.is_cluster || keys.first().is_some_and(is_served))
                 && server.data_admission() == Admission::Run
+                && !(flags.intersects(Flags::PUBSUB) && cluster.has_backpressure())
                 && (!flags.intersects(Flags::WRITE) || cluster.is_writable(executor.ticks()))
         })
 }

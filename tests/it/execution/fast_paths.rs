@@ -43,7 +43,10 @@ fn barrier_count(client: &mut Client) -> u64 {
 #[test]
 fn pipelined_transactions_equal_queued_ones() {
     const WRITES: &str = "SET K 1, INCR K, GET K, DEL K K, MSET K a K b, RPUSH K x, BLPOP K K 0, \
-        LMOVE K K LEFT RIGHT, RENAME K K, MOVE K N, HINCRBY K f 2, ZUNION 9 K, LCS long long LEN";
+        LMOVE K K LEFT RIGHT, RENAME K K, MOVE K N, HINCRBY K f 2, ZUNION 9 K, LCS long long LEN, \
+        PUBLISH K x, EVAL return(redis.call('INCR',KEYS[1])) 1 K, EVAL return(1) 9, EVALSHA 00 0, \
+        EVAL return(redis.call('APPEND',ARGV[1],'1')) 0 K, EVAL return(redis.call('DBSIZE')) 0, \
+        EVAL_RO return(redis.call('DEL',KEYS[1])) 1 K";
     const SPECIAL: &str = "GET, NOSUCH, WATCH K, MULTI, EXEC x, DISCARD, SELECT N, PING, DBSIZE";
     const BETWEEN: &str = "WATCH K K, WATCH K, DEL K, SET K 5, AUTH some x, AUTH all x, AUTH all x";
     let (rng, servers) = (&mut seeded_rng(), [(); 2].map(|()| Server::start(OPTIONS)));
@@ -85,6 +88,9 @@ fn pipelined_transaction_obeys_the_state_of_the_server() {
     ] {
         assert_eq!(call(client, enter), "+OK");
         let replies = pipeline(client, &["MULTI", "SET k v", "EXEC"]);
+        assert!(replies[1].to_string().starts_with(error), "{replies:?}");
+        let script = "EVAL #!lua\nreturn(redis.call('SET',KEYS[1],'v')) 1 k";
+        let replies = pipeline(client, &["MULTI", script, "EXEC"]);
         assert!(replies[1].to_string().starts_with(error), "{replies:?}");
         assert_replies(client, &[(leave, "+OK"), ("EXISTS k", ":0")]);
     }
