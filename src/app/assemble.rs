@@ -24,7 +24,7 @@ use crate::net::EventLoop;
 use crate::node::shutdown::Shutdown;
 use crate::persistence::Persistence;
 use crate::pubsub::{Monitors, PubSub, Trackers};
-use crate::replication::DirectFeeds;
+use crate::replication::{DirectFeeds, DirectLink};
 use crate::server::command::CommandTable;
 use crate::server::replication::Replication;
 use crate::server::search::SearchIndexes;
@@ -128,6 +128,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
                 Box::new(Persistence::default()),
                 Box::new(Backup::default()),
                 Box::new(DirectFeeds::default()),
+                Box::new(DirectLink::default()),
                 Box::new(crate::node::shared_config::LocalConfig::default()),
                 Box::new(Migration::default()),
                 Box::new(Shutdown::default()),

@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tsubame_acl::Account;
@@ -384,18 +385,21 @@ impl Applier {
     /// Applies the primary's stream until the link fails. `is_tsubame` describes the primary.
     pub(super) async fn run(
         self,
-        connection: &mut PeerConnection,
+        mut connection: PeerConnection<impl AsyncRead + AsyncWrite + Unpin>,
         is_tsubame: bool,
     ) -> Result<(), LinkError> {
         self.registration.info.is_tsubame.store(is_tsubame, Ordering::Relaxed);
-        let result = self.receive(connection).await;
+        let result = self.receive(&mut connection).await;
         // Drain the queue, because the next link resumes at the end of this server's log.
         let queued_bytes = self.queue.state.lock().queued_bytes;
         self.queue.wait_until_applied(queued_bytes).await?;
         result
     }
 
-    async fn receive(&self, connection: &mut PeerConnection) -> Result<(), LinkError> {
+    async fn receive(
+        &self,
+        connection: &mut PeerConnection<impl AsyncRead + AsyncWrite + Unpin>,
+    ) -> Result<(), LinkError> {
         self.server.replication.set_link_state(self.generation, LinkState::Connected);
         let start_offset = self.server.engine.oplog.end();
         let databases = self.server.engine.store.databases();
@@ -464,7 +468,10 @@ impl Applier {
         }
     }
 
-    async fn acknowledge(&self, connection: &mut PeerConnection) -> Result<(), LinkError> {
+    async fn acknowledge(
+        &self,
+        connection: &mut PeerConnection<impl AsyncRead + AsyncWrite + Unpin>,
+    ) -> Result<(), LinkError> {
         if self.server.status.is_rejecting(RejectReason::AofWriteFailed) {
             // The stream is not applied, so `min-replicas-to-write` must not count this replica.
             return Ok(());

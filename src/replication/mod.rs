@@ -5,7 +5,7 @@
 //! replica keeps up ([`direct_feed`]). A replica that is too far behind first receives a snapshot.
 //!
 //! A replica applies its primary's stream and appends it unchanged to its own log
-//! ([`primary_link`]). Offsets are therefore the same along a chain, and a replica can continue
+//! ([`primary_link`], [`direct_link`]). Offsets are therefore the same along a chain, and a replica can continue
 //! with a different primary. The shared state is in [`crate::server::replication`].
 //!
 //! This module does not depend on files or event loops. An event loop hands over a replica's
@@ -14,6 +14,7 @@
 mod apply;
 mod backoff;
 mod direct_feed;
+mod direct_link;
 mod failover;
 mod feed;
 mod filtered;
@@ -28,6 +29,7 @@ mod snapshots;
 mod transfer;
 
 pub use direct_feed::{DirectFeeds, publish_log};
+pub use direct_link::{DirectLink, LINK, poll_link};
 pub use failover::{FailoverError, abort_failover, start_failover};
 pub use peer::{ClientRegistration, connect, primary_credentials};
 pub use role::{

@@ -12,8 +12,10 @@ use tsubame_config::{UnsupportedCommand, VALKEY_VERSION};
 use tsubame_storage::extension::UnknownExtension;
 use tsubame_transport::log_protocol_error;
 use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
+use tsubame_transport::stream::Stream;
 
 use super::apply::Applier;
+use super::direct_link::DirectLink;
 use super::peer::{connect, primary_credentials};
 use super::{backoff, primary_settings, primary_users};
 use crate::dispatch::{Executor, under_barrier};
@@ -282,7 +284,7 @@ impl PrimaryLink {
                     record_repl_id_in_aof(&self.server);
                 }
                 tracing::info!("Successful partial resynchronization with primary.");
-                self.apply(&mut connection, self.server.replication.selected_db(), is_tsubame).await
+                self.apply(connection, self.server.replication.selected_db(), is_tsubame).await
             }
             PsyncReply::FullResync { offset, .. }
                 if !self.needs_full_sync
@@ -295,7 +297,7 @@ impl PrimaryLink {
                 complete_failover(&self.server);
                 tracing::info!("Full resync from primary: {id}:{offset}");
                 let db = self.full_sync(&mut connection, id, offset).await?;
-                self.apply(&mut connection, db, is_tsubame).await
+                self.apply(connection, db, is_tsubame).await
             }
         }
     }
@@ -420,12 +422,18 @@ impl PrimaryLink {
     /// Applies the replication stream, starting in database `db`.
     async fn apply(
         &self,
-        connection: &mut PeerConnection,
+        connection: PeerConnection,
         db: u16,
         is_tsubame: bool,
     ) -> Result<(), LinkError> {
-        let applier = Applier::new(self.server.clone(), self.generation, connection, db);
-        applier.run(connection, is_tsubame).await
+        let applier = Applier::new(self.server.clone(), self.generation, &connection, db);
+        match connection.replace_socket(()) {
+            (Stream::Tcp(socket), rest) => {
+                let start = |socket| applier.run(rest.replace_socket(socket).1, is_tsubame);
+                DirectLink::run(&self.server, socket, start).await.map_err(PeerError::Io)?
+            }
+            (socket, rest) => applier.run(rest.replace_socket(socket).1, is_tsubame).await,
+        }
     }
 
     /// Replaces the data set with the primary's snapshot. Returns the database that is selected

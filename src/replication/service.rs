@@ -179,6 +179,7 @@ impl ReplicationService {
         let now_ms = monotonic_ms();
         // A worker that is stuck in a long command has not published its earlier writes yet.
         self.server.engine.oplog.wake_readers();
+        super::DirectLink::wake_task(&self.server);
         self.disconnect_failed_replicas(now_ms);
         self.advance_failover(now_ms);
         self.server.replication.refresh_good_replicas(&self.server.config);

@@ -52,6 +52,7 @@ use super::conns::ConnTable;
 use super::round::{ConnOutcome, Round};
 use crate::dispatch::{Executor, Task};
 use crate::pubsub::{defer_wakeups, wake_deferred};
+use crate::replication::{LINK, poll_link};
 use crate::server::command::WaitReason;
 use crate::server::{BlockedState, Server, WatchedKey};
 use crate::session::{ClientFlags, ConnId, Message};
@@ -380,6 +381,10 @@ impl EventLoop {
         for ready in readiness.iter() {
             let token = ready.token.0;
             if ready.token == WAKE || ready.token == READS {
+                continue;
+            }
+            if ready.token == LINK {
+                poll_link(&self.executor.server, ready.read_closed);
                 continue;
             }
             if token >= FIRST_LISTENER_TOKEN {

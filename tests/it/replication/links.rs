@@ -771,3 +771,33 @@ fn other_expensive_commands_let_readers_of_a_replica_continue() {
     check_readers_continue("1", 0, &["MULTI", "PUBLISH a b", union, "RENAME union new", "EXEC"]);
     check_readers_continue("2", 300, &["ZREMRANGEBYRANK large 1 -1"]);
 }
+
+/// Returns how often the `replication` thread of a server has gone to sleep.
+#[cfg(target_os = "linux")]
+fn link_thread_sleeps(server: &Server) -> u64 {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", server.pid()));
+    let status = (threads.expect("the server runs").flatten())
+        .filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok())
+        .find(|status| status.starts_with("Name:\treplication\n"));
+    let status = status.expect("the thread exists");
+    let count = status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
+    count.and_then(|it| it.trim().parse().ok()).expect("the kernel counts context switches")
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn single_writes_and_their_acknowledgements_wake_one_thread_of_a_replica() {
+    const WRITES: u64 = 1000;
+    let (primary, replica) = (start("2"), start("2"));
+    replicaof(&replica, &primary);
+    wait_for(&replica, &primary);
+    let (client, start, before) =
+        (&mut primary.client(), Instant::now(), link_thread_sleeps(&replica));
+    for _ in 0..WRITES {
+        assert_eq!(client.call(&["SET", "k", "v"]).to_string(), "+OK");
+        assert_eq!(client.call(&["WAIT", "1", "0"]).to_string(), ":1");
+    }
+    let sleeps = link_thread_sleeps(&replica) - before;
+    let for_timers = start.elapsed().as_millis() as u64 / 20;
+    assert!(sleeps < WRITES / 4 + for_timers, "{sleeps} wake-ups");
+}

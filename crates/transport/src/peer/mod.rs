@@ -146,6 +146,11 @@ impl<S> PeerConnection<S> {
         &self.socket
     }
 
+    /// Returns the socket, and a connection with another one that keeps the buffered input.
+    pub fn replace_socket<T>(self, socket: T) -> (S, PeerConnection<T>) {
+        (self.socket, PeerConnection { socket, input: self.input, timeout: self.timeout })
+    }
+
     /// [`Duration::MAX`] disables the timeout.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.timeout = Timeout::fixed(timeout);
