@@ -133,7 +133,8 @@ pub(super) fn admit(call: &mut Call<'_>) -> Result<Option<u16>, CommandError> {
     }
     let server = &call.executor.server;
     let has_backpressure = || server.cluster.as_ref().is_some_and(|it| it.has_backpressure());
-    if call.command.spec.publishes() && !call.is_queued() && has_backpressure() {
+    let publishes = || call.commands().any(|(_, command, _)| command.spec.publishes());
+    if has_backpressure() && !call.is_queued() && publishes() {
         return Err(WaitReason::Backpressure.into());
     }
     Ok(slot)

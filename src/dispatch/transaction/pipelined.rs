@@ -72,8 +72,11 @@ pub fn run_pipelined<'a>(
     executor.refresh_clock(start);
     let flags = load_keys(executor, client, requests.clone());
     let has_script = requests.clone().any(|it| matches!(it.0.spec.run, Run::Script { .. }));
-    // A long transaction should not lose its work, or its position in the lock table.
-    if has_script && client.was_long == Some(true) {
+    // A long transaction should not lose its work, or its position in the lock table. Only admission
+    // prepares the limits of databases for a script.
+    if has_script
+        && (client.was_long == Some(true) || executor.server.config.database_limits.is_set())
+    {
         return Ok(false);
     }
     executor.begin_key_section().map_err(|_| WaitReason::Latch)?;

@@ -97,6 +97,17 @@ fn pipelined_transaction_obeys_the_state_of_the_server() {
 }
 
 #[test]
+fn script_in_a_pipelined_transaction_obeys_a_quota() {
+    let server = Server::start(&["--database-limits", "0 evict none maxmemory 1mb"]);
+    let is_refused = |n: usize| {
+        let script = format!("EVAL return(redis.call('SETRANGE',KEYS[1],99999,'x')) 1 k{n}");
+        let replies = pipeline(&mut server.client(), &["MULTI", &script, "EXEC"]);
+        replies[2].to_string().contains("OOM")
+    };
+    assert!((0..30).any(is_refused));
+}
+
+#[test]
 fn key_totals_follow_every_change_without_the_barrier() {
     const CHANGES: &str = "SET K 1, SET K 1 EX 9999, MSET K a K b K c, DEL K K, PERSIST K, MOVE K N, \
         EXPIRE K 9999, RENAME K K, COPY K K DB N, SELECT N, SWAPDB N N";
