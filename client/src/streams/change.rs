@@ -30,6 +30,8 @@ pub enum FeedEntry {
         id: Bytes,
         /// `trimmed`, `overflow`, `lost`, `restore`, `swapdb`, `flush` or `undefined`.
         reason: String,
+        /// The consumer groups that have lost entries. If it is empty, all have.
+        groups: Vec<Bytes>,
     },
 }
 
@@ -100,7 +102,11 @@ impl TryFrom<&Entry> for FeedEntry {
                 let slots = slots.map(|text| slot_ranges(&text).ok_or_else(|| lacks("slots")));
                 Ok(Self::Flush { id, slots: slots.transpose()? })
             }
-            (None, "gap") => Ok(Self::Gap { id, reason: required(entry, "reason")? }),
+            (None, "gap") => {
+                let names = entry.fields.iter().filter(|(name, _)| name.starts_with(b"g:"));
+                let groups = names.map(|(name, _)| name.slice(2..)).collect();
+                Ok(Self::Gap { id, reason: required(entry, "reason")?, groups })
+            }
             _ => {
                 let time = |millis| SystemTime::UNIX_EPOCH + Duration::from_millis(millis);
                 let value_type = optional::<String>(entry, "type")?;

@@ -102,8 +102,12 @@ async fn entries_of_a_change_feed_are_typed() {
     let flush = entry(&[("id", "1"), ("event", "flush"), ("slots", "0-5 9")]).unwrap();
     let ranges = [(0, 5), (9, 9)].map(|(a, b)| (Slot::new(a).unwrap(), Slot::new(b).unwrap()));
     assert_eq!(flush, FeedEntry::Flush { id: "1".into(), slots: Some(ranges.into()) });
-    let gap = entry(&[("id", "1"), ("event", "gap"), ("reason", "overflow")]).unwrap();
-    assert_eq!(gap, FeedEntry::Gap { id: "1".into(), reason: "overflow".into() });
+    let gap =
+        entry(&[("id", "1"), ("event", "gap"), ("reason", "overflow"), ("g:slow", "")]).unwrap();
+    assert_eq!(
+        gap,
+        FeedEntry::Gap { id: "1".into(), reason: "overflow".into(), groups: vec!["slow".into()] }
+    );
     let value = |rest: &[_]| {
         let head = [("id", "1"), ("time", "1"), ("event", "any"), ("key", "k")];
         let Ok(FeedEntry::Change(it)) = entry(&[&head, rest].concat()) else { panic!("{rest:?}") };
