@@ -35,6 +35,8 @@ pub struct ExpiryDelay {
     /// `None` while nothing is delayed.
     room: Option<Room>,
     is_full: bool,
+    /// A key has had no room since the last measurement, and before it.
+    has_delayed: [bool; 2],
     /// Needed entries have been trimmed since the stream last had room.
     has_loss: bool,
     /// The oldest ID that a group needs. A change of it by consumers is progress.
@@ -65,6 +67,7 @@ impl Default for ExpiryDelay {
         Self {
             room,
             is_full: false,
+            has_delayed: [false; 2],
             has_loss: false,
             oldest_needed: None,
             full_since_ms: None,
@@ -77,6 +80,7 @@ impl ExpiryDelay {
     /// Takes a measurement of the stream, at a monotonic time.
     pub fn update(&mut self, room: Room, oldest_needed: StreamId, now_ms: u64) {
         self.is_full = room.free.is_used_up();
+        self.has_delayed = [false, self.has_delayed[0]];
         self.has_loss &= self.is_full;
         // A group that is slower than the writers never makes room, whatever its progress.
         if self.oldest_needed.replace(oldest_needed) != Some(oldest_needed) && !self.has_loss {
@@ -113,9 +117,10 @@ impl ExpiryDelay {
         self.room.iter_mut().for_each(|room| room.free = room.free.saturating_sub(amount));
     }
 
-    /// Returns `true` if the last measurement has found no room.
+    /// Returns `true` if the last measurement has found no room, or if more keys expire between two
+    /// measurements than the stream holds.
     pub fn is_full(&self) -> bool {
-        self.is_full
+        self.is_full || self.has_delayed[1]
     }
 
     /// Returns `true` if no key can expire before the next measurement.
@@ -135,6 +140,7 @@ impl ExpiryDelay {
         let free = free.saturating_sub(queued);
         if free.is_used_up() {
             self.retry_ms = self.retry_ms.max(Some(monotonic_ms() + retry_after_ms));
+            self.has_delayed[0] = self.oldest_needed.is_some();
             ExpiryTurn::Delayed
         } else if uncommitted.len > 0
             && [free, step].iter().any(|it| it.saturating_sub(uncommitted).is_used_up())
@@ -164,6 +170,19 @@ mod tests {
         assert!(!is_delayed(0, 2, 210));
         assert!(!is_delayed(5, 2, 211) && !is_delayed(0, 2, 212), "free memory is no progress");
         assert!(is_delayed(0, 3, 213));
+    }
+
+    #[test]
+    fn stream_that_is_too_small_for_one_tick_is_reported_as_full() {
+        let mut delay = ExpiryDelay::default();
+        let free = Amount { len: 5, bytes: 1000 };
+        let mut is_full_after = |expired: u64| {
+            delay.turn(Amount { len: expired, bytes: 0 }, Amount::default(), 0);
+            delay.update(Room { free, step: free }, StreamId::new(1, 0), 0);
+            delay.is_full()
+        };
+        assert!(!is_full_after(9), "the stream had not been measured");
+        assert_eq!([4, 9, 4].map(is_full_after), [false, true, false]);
     }
 
     #[test]
