@@ -11,16 +11,22 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use tsubame_base::sys::defrag::Defrag;
 use tsubame_config::Config;
 use tsubame_storage::keyspace::{Obj, ObjType};
+use tsubame_types::blob::Member;
+use tsubame_types::elements::{Element, ElementTable};
 use tsubame_types::hash::{Hash, HashLimits, Ttl};
 use tsubame_types::list::{End, List, NodeLimit};
 use tsubame_types::set::{Set, SetLimits};
+use tsubame_types::snapshot::SnapshotPart;
 use tsubame_types::stream::StreamNodeLimits;
+use tsubame_types::table::Pointer;
 use tsubame_types::zset::{Limits, Zset};
 
 #[allow(dead_code, reason = "this binary uses only some of the helpers")]
@@ -260,6 +266,109 @@ fn scan_does_not_allocate_for_each_key() {
     exchange(&mut stream, &scan, 17 + 100 * 11, 100);
     let allocations = ALLOCATIONS.load(Ordering::Relaxed) - before;
     assert!(allocations < 2000, "100 calls made {allocations} allocations");
+}
+
+#[test]
+fn random_elements_with_ttls_are_drawn_without_a_list() {
+    let mut stream = lock_server();
+    for first in (10_000..30_000).step_by(100) {
+        let names = Vec::from_iter((first..first + 100).map(|n| n.to_string()));
+        let mut args = vec!["HSETEX", "ttl:h", "EX", "9999", "FIELDS", "100"];
+        args.extend(names.iter().flat_map(|name| [name, "1"]));
+        exchange(&mut stream, &encode_request(&args), 4, 1);
+    }
+    let before = ALLOCATIONS.load(Ordering::Relaxed);
+    exchange(&mut stream, &encode_request(&["HRANDFIELD", "ttl:h", "5"]), 4 + 5 * 11, 200);
+    let allocations = ALLOCATIONS.load(Ordering::Relaxed) - before;
+    exchange(&mut stream, &encode_request(&["DEL", "ttl:h"]), 4, 1);
+    assert!(allocations < 1600, "200 calls made {allocations} allocations");
+}
+
+thread_local! {
+    static EXPIRY_READS: Cell<usize> = const { Cell::new(0) };
+}
+
+/// A set member that counts the reads of its expiry time.
+#[derive(Clone)]
+struct CountedMember(Member);
+
+// SAFETY: the pointer and the key are those of the member.
+unsafe impl Pointer for CountedMember {
+    fn into_raw(self) -> NonNull<u8> {
+        self.0.into_raw()
+    }
+
+    unsafe fn from_raw(raw: NonNull<u8>) -> Self {
+        // SAFETY: guaranteed by the caller.
+        Self(unsafe { Member::from_raw(raw) })
+    }
+
+    fn key(&self) -> &[u8] {
+        self.0.key()
+    }
+}
+
+impl Element for CountedMember {
+    fn build(name: &[u8], value: &[u8], expiry: Option<u64>) -> Self {
+        Self(Member::build(name, value, expiry))
+    }
+
+    fn expiry(&self) -> Option<u64> {
+        EXPIRY_READS.set(EXPIRY_READS.get() + 1);
+        self.0.expiry()
+    }
+
+    fn update(&mut self, value: Option<&[u8]>, expiry: Option<u64>) {
+        self.0.update(value, expiry);
+    }
+
+    fn size(&self) -> usize {
+        self.0.size()
+    }
+
+    fn snapshot_part(&self) -> SnapshotPart<'_> {
+        self.0.snapshot_part()
+    }
+
+    fn relocate(&mut self, defrag: &mut Defrag) {
+        self.0.relocate(defrag);
+    }
+}
+
+#[test]
+fn operations_read_few_elements_however_many_have_expired() {
+    IS_EXEMPT.set(true);
+    const LEN: u64 = 50_000;
+    const CALLS: usize = 100;
+    type Operation = fn(&mut ElementTable<CountedMember>, u64);
+    let operations: [(&str, Operation); 6] = [
+        ("a draw", |it, now_ms| assert!(it.random(now_ms, &mut rand::rng()).is_some())),
+        ("a sample", |it, now_ms| assert_eq!(it.sample(2, now_ms, &mut rand::rng()).count(), 2)),
+        ("a scan", |it, now_ms| _ = it.scan(0, 10, now_ms, |_| {})),
+        ("a count", |it, now_ms| _ = it.expired_len(now_ms)),
+        ("a write and a draw", |it, now_ms| {
+            it.set(b"other", b"", Ttl::At(1), 0);
+            it.set(b"other", b"", Ttl::Clear, 0);
+            it.random(now_ms, &mut rand::rng());
+        }),
+        ("expiry", |it, now_ms| _ = it.pop_expired(now_ms)),
+    ];
+    let mut table = ElementTable::default();
+    for n in 0..LEN {
+        table.set(&n.to_le_bytes(), b"", if n < 3 { Ttl::Clear } else { Ttl::At(n) }, 0);
+    }
+    // The first draw that needs the members without a TTL lists them.
+    assert_eq!((table.draw_cost(LEN), table.draw_cost(LEN / 2)), (table.len(), 0));
+    table.random(LEN, &mut rand::rng());
+    assert_eq!(table.draw_cost(LEN), 0);
+    for now_ms in [0, 200, LEN / 2, LEN - LEN / 7, LEN - 10, LEN] {
+        for (name, operation) in operations {
+            let before = EXPIRY_READS.get();
+            (0..CALLS).for_each(|_| operation(&mut table, now_ms));
+            let reads = (EXPIRY_READS.get() - before) / CALLS;
+            assert!(reads <= 50, "{name} reads {reads} members at time {now_ms}");
+        }
+    }
 }
 
 /// Modifies the `n`th element.

@@ -103,6 +103,7 @@ impl Member {
         Self(leak(blob))
     }
 
+    #[inline]
     pub fn with_expiry(bytes: &[u8], expires_at_ms: Option<u64>) -> Self {
         let Some(at) = expires_at_ms else { return Self::new(bytes) };
         let header_len = varint_len(bytes.len());
@@ -185,11 +186,6 @@ unsafe impl Pointer for Member {
     #[inline]
     fn key(&self) -> &[u8] {
         self.bytes()
-    }
-
-    #[inline]
-    fn expires_at_ms(&self) -> Option<u64> {
-        self.expires_at_ms()
     }
 }
 
@@ -297,9 +293,20 @@ impl Field {
         blob[header.name_offset() + header.name_len..].copy_from_slice(value);
     }
 
+    /// Sets the expiry time. Updates in place if the field has one before and after.
     pub fn set_expiry(&mut self, expires_at_ms: Option<u64>) {
-        let value = self.value().to_vec();
-        self.set(&value, expires_at_ms);
+        let header = self.header();
+        match expires_at_ms {
+            Some(at) if header.has_expiry => {
+                // SAFETY: the field owns these bytes and is borrowed mutably. The lengths in the
+                // header are not modified.
+                let blob =
+                    unsafe { slice::from_raw_parts_mut(self.0.as_ptr(), header.total_len()) };
+                blob[header.lengths_end..header.name_offset()].copy_from_slice(&at.to_le_bytes());
+            }
+            None if !header.has_expiry => {}
+            _ => *self = Self::new(self.name(), self.value(), expires_at_ms),
+        }
     }
 
     /// Returns the size of the allocation in bytes.
@@ -361,10 +368,6 @@ unsafe impl Pointer for Field {
     #[inline]
     fn key(&self) -> &[u8] {
         self.name()
-    }
-
-    fn expires_at_ms(&self) -> Option<u64> {
-        self.expires_at_ms()
     }
 }
 

@@ -61,6 +61,19 @@ fn every_element_of_a_collection_is_moved() {
 }
 
 #[test]
+fn every_node_of_an_expiry_index_is_moved() {
+    // In tests, a leaf of the index has at most seven keys.
+    for (len, moves) in [(3, 1..=1), (LEN, LEN + LEN / 7..=LEN + LEN / 2)] {
+        let mut set = Set::new();
+        names(len).zip(1..).for_each(|(name, at)| set.put(&name, Some(at), &SetLimits::default()));
+        let count = defragment(&mut set, Set::defragment, |set| format!("{set:?}"));
+        assert!(moves.contains(&count), "{len}: {count}");
+        set.remove_expired(u64::MAX, usize::MAX, |_| {});
+        assert!(set.is_empty());
+    }
+}
+
+#[test]
 fn every_node_of_a_list_is_moved() {
     // A quicklist also has a box and a deque.
     for (len, moves) in [(3, 1), (LEN, LEN / 20 + 2)] {

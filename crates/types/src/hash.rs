@@ -1,33 +1,28 @@
 //! The hash type.
 //!
-//! A hash with a few short fields is a listpack of alternating names and values. A larger hash, or
-//! one in which a field gets an expiry time, is a hash table of [`Field`] blobs. This matches
-//! Valkey 9, whose listpacks also have no expiry times. A hash never converts back. This module
-//! does not depend on keys, clients or RESP.
+//! A hash with a few short fields is a listpack of alternating names and values, or an
+//! [`ExpiryPack`] once a field gets an expiry time. A larger hash is an [`ElementTable`]. A hash
+//! never converts back. This module does not depend on keys, clients or RESP.
 //!
 //! An expired field is hidden from all methods that take `now_ms`. As in Valkey, it remains stored
 //! and is counted by [`Hash::len`] until it is swept or overwritten.
 //!
 //! # Invariants
 //! - Field names are unique.
-//! - `volatile_count` of [`FieldTable`] is the number of fields with an expiry time.
-//! - Its `field_bytes` is the sum of the sizes of the fields.
 
-use std::collections::HashSet;
+use std::iter::from_fn;
 use std::sync::Arc;
 
-use rand::seq::{IndexedRandom, index};
+use rand::seq::index;
 use rand::{Rng, RngCore};
-use tsubame_base::sys::allocation_bytes;
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 
-use super::blob::{Field, Member, estimate_allocations};
+use super::blob::Field;
+use super::elements::{ElementTable, ExpiryPack, Item, PackIter, is_live, repeat_draws};
+pub use super::elements::{SetOutcome, Ttl};
 use super::listpack::{self, Listpack, Value};
-use super::snapshot::{
-    IncrementalSnapshot, SnapshotPart, SnapshotSink, TableSnapshot, is_large_collection,
-};
-use super::table::{self, DefragCursor, Ref, SweepProgress, Table, hash_bytes};
-use super::undo_log::{ChangeObserver, UndoLog};
+use super::snapshot::{IncrementalSnapshot, SnapshotSink};
+use super::table::{self, Ref, hash_bytes};
 
 /// The limits up to which a hash stays a listpack (`hash-max-listpack-*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,169 +38,14 @@ impl Default for HashLimits {
     }
 }
 
-/// What happens to the expiry time of a field or a key when its value is set.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ttl {
-    Clear,
-    Keep,
-    /// Expires at this time, in Unix milliseconds.
-    At(u64),
-}
-
-/// The result of setting a field.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SetOutcome {
-    New,
-    /// The field is new, and replaced an expired field of the same name.
-    ReplacedExpired,
-    Updated,
-}
-
-impl SetOutcome {
-    pub fn is_new(self) -> bool {
-        self != Self::Updated
-    }
-}
-
 #[derive(Debug, Clone)]
 pub enum Hash {
     Listpack(Listpack),
-    Table(Box<FieldTable>),
+    Expiring(ExpiryPack<true>),
+    Table(Box<ElementTable<Field>>),
 }
 
 const _: () = assert!(size_of::<Hash>() <= 16);
-
-/// The fields of a large hash.
-#[derive(Debug, Clone, Default)]
-pub struct FieldTable {
-    table: Table<Field>,
-    volatile_count: usize,
-    field_bytes: usize,
-    undo_log: UndoLog<UndoRecord, TableSnapshot>,
-}
-
-/// The information needed to revert one change to a large hash.
-#[derive(Debug)]
-enum UndoRecord {
-    /// A field with this name was added.
-    Added(Member),
-    /// The previous state of a field that was modified or removed.
-    Previous(Field),
-}
-
-impl ChangeObserver<UndoRecord> for TableSnapshot {
-    fn on_change(&mut self, record: &UndoRecord) {
-        match record {
-            UndoRecord::Added(name) => _ = self.before_change(hash_bytes(name.bytes())),
-            UndoRecord::Previous(field) if self.before_change(hash_bytes(field.name())) => {
-                self.sink.write_part(snapshot_part(field));
-            }
-            UndoRecord::Previous(_) => {}
-        }
-    }
-}
-
-fn snapshot_part(field: &Field) -> SnapshotPart<'_> {
-    SnapshotPart::Field {
-        name: field.name(),
-        value: field.value(),
-        expires_at_ms: field.expires_at_ms(),
-    }
-}
-
-impl FieldTable {
-    pub fn table(&self) -> &Table<Field> {
-        &self.table
-    }
-
-    /// Returns the total size of the fields in bytes, without the table.
-    #[inline]
-    pub fn field_bytes(&self) -> usize {
-        self.field_bytes
-    }
-
-    /// Adds a field whose name must be new, to a table without an undo log.
-    pub fn push(&mut self, name: &[u8], value: &[u8], expires_at_ms: Option<u64>) {
-        self.insert(hash_bytes(name), Field::new(name, value, expires_at_ms));
-    }
-
-    fn insert(&mut self, hash: u64, field: Field) {
-        self.field_bytes += field.heap_bytes();
-        self.volatile_count += usize::from(field.expires_at_ms().is_some());
-        self.table.insert_unique(hash, field);
-    }
-
-    /// Returns the field with this name, even if it has expired.
-    fn find(&self, name: &[u8]) -> Option<Ref<'_, Field>> {
-        self.table.find(hash_bytes(name), name)
-    }
-
-    /// Removes a field, even if it has expired.
-    fn remove(&mut self, name: &[u8]) {
-        if let Some(field) = self.table.remove(hash_bytes(name), name) {
-            self.field_bytes -= field.heap_bytes();
-            self.volatile_count -= usize::from(field.expires_at_ms().is_some());
-            self.undo_log.record(|| UndoRecord::Previous(field));
-        }
-    }
-
-    /// Sets the value and applies `ttl`. Creates the field if it does not exist.
-    fn set(&mut self, name: &[u8], value: &[u8], ttl: Ttl, now_ms: u64) -> SetOutcome {
-        let hash = hash_bytes(name);
-        let Some(mut field) = self.table.find_mut(hash, name) else {
-            let expiry = if let Ttl::At(at) = ttl { Some(at) } else { None };
-            self.undo_log.record(|| UndoRecord::Added(Member::new(name)));
-            self.insert(hash, Field::new(name, value, expiry));
-            return SetOutcome::New;
-        };
-        let old = field.expires_at_ms();
-        let expired = old.is_some_and(|at| at <= now_ms);
-        let expiry = match ttl {
-            Ttl::At(at) => Some(at),
-            Ttl::Keep if !expired => old,
-            Ttl::Keep | Ttl::Clear => None,
-        };
-        self.field_bytes -= field.heap_bytes();
-        if self.undo_log.is_active() {
-            let new = Field::new(name, value, expiry);
-            self.undo_log.record(|| UndoRecord::Previous(field.replace(new)));
-        } else {
-            field.set(value, expiry);
-        }
-        self.field_bytes += field.heap_bytes();
-        drop(field);
-        self.record_expiry_change(hash, old, expiry);
-        if expired { SetOutcome::ReplacedExpired } else { SetOutcome::Updated }
-    }
-
-    fn record_expiry_change(&mut self, hash: u64, old: Option<u64>, new: Option<u64>) {
-        self.volatile_count += usize::from(new.is_some());
-        self.volatile_count -= usize::from(old.is_some());
-        if let Some(at) = new {
-            self.table.record_expiry(hash, at);
-        }
-    }
-
-    fn rollback(&mut self) {
-        for record in self.undo_log.take_records() {
-            match record {
-                UndoRecord::Added(name) => self.remove(name.bytes()),
-                UndoRecord::Previous(field) => {
-                    self.volatile_count += usize::from(field.expires_at_ms().is_some());
-                    self.field_bytes += field.heap_bytes();
-                    if let Some(newer) = self.table.replace(hash_bytes(field.name()), field) {
-                        self.field_bytes -= newer.heap_bytes();
-                        self.volatile_count -= usize::from(newer.expires_at_ms().is_some());
-                    }
-                }
-            }
-        }
-    }
-}
-
-pub(crate) fn is_live(expiry: Option<u64>, now_ms: u64) -> bool {
-    expiry.is_none_or(|at| at > now_ms)
-}
 
 impl Default for Hash {
     fn default() -> Self {
@@ -220,11 +60,8 @@ impl Hash {
     pub fn prefetch(&self, depth: u32, field: Option<&[u8]>) -> bool {
         match self {
             Self::Listpack(pack) => pack.prefetch_search(depth, field),
-            Self::Table(fields) if depth == 0 => {
-                table::prefetch_all(&**fields);
-                true
-            }
-            Self::Table(fields) => fields.table.prefetch_stage(depth - 1, field),
+            Self::Expiring(pack) => pack.as_listpack().prefetch_search(depth, field),
+            Self::Table(fields) => fields.prefetch(depth, field),
         }
     }
 
@@ -233,11 +70,23 @@ impl Hash {
         Self::default()
     }
 
+    /// Creates a table from fields with unique names.
+    pub fn table_from<'a>(items: impl Iterator<Item = Item<'a>>) -> Self {
+        let mut fields = Box::<ElementTable<Field>>::default();
+        let (mut name_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
+        for (name, value, expiry) in items {
+            let (name, value) = (name.bytes(&mut name_digits), value.bytes(&mut value_digits));
+            fields.insert(hash_bytes(name), Field::new(name, value, expiry));
+        }
+        Self::Table(fields)
+    }
+
     /// Returns the number of fields, including expired ones that have not been removed yet.
     pub fn len(&self) -> usize {
         match self {
             Self::Listpack(pack) => pack.len() / 2,
-            Self::Table(fields) => fields.table.len(),
+            Self::Expiring(pack) => pack.len(),
+            Self::Table(fields) => fields.len(),
         }
     }
 
@@ -245,24 +94,44 @@ impl Hash {
         self.len() == 0
     }
 
-    /// Returns the name that `OBJECT ENCODING` reports.
+    /// Returns the name that `OBJECT ENCODING` reports. In Valkey, a hash with expiry times is
+    /// always a table.
     pub fn encoding(&self) -> &'static str {
         match self {
             Self::Listpack(_) => "listpack",
-            Self::Table(_) => "hashtable",
+            Self::Expiring(_) | Self::Table(_) => "hashtable",
         }
+    }
+
+    /// Returns `true` if a field has an expiry time.
+    #[inline]
+    pub fn is_volatile(&self) -> bool {
+        self.min_expiry_ms().is_some()
     }
 
     /// Returns the number of fields with an expiry time, including expired ones.
     pub fn volatile_len(&self) -> usize {
-        if let Self::Table(fields) = self { fields.volatile_count } else { 0 }
+        self.expired_len(u64::MAX)
     }
 
-    /// Returns a lower bound for the expiry times of the fields, or `None` if no field expires.
+    /// Returns the number of stored fields that have expired at `now_ms`.
+    #[inline]
+    pub fn expired_len(&self, now_ms: u64) -> usize {
+        match self {
+            Self::Listpack(_) => 0,
+            Self::Expiring(pack) => pack.expired_len(now_ms),
+            Self::Table(fields) => fields.expired_len(now_ms),
+        }
+    }
+
+    /// Returns a lower bound for the expiry times of the fields, or `None` if no field expires. It
+    /// is exact below 2^48.
+    #[inline]
     pub fn min_expiry_ms(&self) -> Option<u64> {
         match self {
-            Self::Table(fields) if fields.volatile_count > 0 => fields.table.min_expiry_ms(),
-            _ => None,
+            Self::Listpack(_) => None,
+            Self::Expiring(pack) => pack.min_expiry_ms(),
+            Self::Table(fields) => fields.min_expiry_ms(),
         }
     }
 
@@ -271,18 +140,14 @@ impl Hash {
     pub fn heap_bytes(&self, samples: usize) -> usize {
         match self {
             Self::Listpack(pack) => pack.heap_bytes(),
-            Self::Table(fields) => {
-                let sizes = fields.table.iter().map(|field| field.heap_bytes());
-                allocation_bytes(size_of::<FieldTable>())
-                    + fields.table.allocated_bytes()
-                    + estimate_allocations(fields.field_bytes, sizes, samples)
-            }
+            Self::Expiring(pack) => pack.as_listpack().heap_bytes(),
+            Self::Table(fields) => fields.heap_bytes(samples),
         }
     }
 
     /// Returns the approximate number of allocations that dropping the hash frees.
     pub fn free_effort(&self) -> usize {
-        if let Self::Table(fields) = self { fields.table.len() } else { 1 }
+        if let Self::Table(fields) = self { fields.len() } else { 1 }
     }
 
     /// Converts to a table up front if `count` fields, whose longest name or value has `longest`
@@ -297,23 +162,34 @@ impl Hash {
     /// Reserves capacity for `count` fields. Only affects a table that has not allocated yet.
     pub fn reserve(&mut self, count: usize) {
         if let Self::Table(fields) = self {
-            fields.table.reserve(count);
+            fields.reserve(count);
         }
     }
 
-    fn convert_to_table(&mut self) -> &mut FieldTable {
-        if let Self::Listpack(pack) = self {
-            let mut fields = Box::<FieldTable>::default();
-            let (mut name_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
-            for (name, value) in pack.pairs() {
-                fields.push(name.bytes(&mut name_digits), value.bytes(&mut value_digits), None);
-            }
-            *self = Self::Table(fields);
+    #[inline]
+    fn convert_to_table(&mut self) -> &mut ElementTable<Field> {
+        if !matches!(self, Self::Table(_)) {
+            *self = Self::table_from(self.iter_all());
         }
         match self {
             Self::Table(fields) => fields,
-            Self::Listpack(_) => unreachable!("converted above"),
+            _ => unreachable!("converted above"),
         }
+    }
+
+    /// Converts a newly built table with expiry times to an [`ExpiryPack`] if it fits. That is faster
+    /// than a search of the listpack for each field.
+    pub fn try_pack(&mut self, limits: &HashLimits) {
+        let is_short = |it: Item<'_>| it.0.len().max(it.1.len()) <= limits.listpack_value;
+        if matches!(self, Self::Table(fields) if fields.should_pack(limits.listpack_entries))
+            && self.iter_all().all(is_short)
+        {
+            self.convert_to_pack();
+        }
+    }
+
+    fn convert_to_pack(&mut self) {
+        *self = Self::Expiring(self.iter_all().collect());
     }
 
     pub fn get(&self, name: &[u8], now_ms: u64) -> Option<Value<'_>> {
@@ -326,8 +202,12 @@ impl Hash {
                 let at = pack.next(pack.find(name, 1)?)?;
                 Some((pack.at(at), None))
             }
+            Self::Expiring(pack) => {
+                let (_, value, expiry) = pack.get(name)?;
+                is_live(expiry, now_ms).then_some((value, expiry))
+            }
             Self::Table(fields) => {
-                let field = fields.find(name)?;
+                let field = fields.find(hash_bytes(name), name)?;
                 let expiry = field.expires_at_ms();
                 is_live(expiry, now_ms).then(|| (Value::Str(field.pair().1), expiry))
             }
@@ -337,9 +217,7 @@ impl Hash {
     pub fn contains(&self, name: &[u8], now_ms: u64) -> bool {
         match self {
             Self::Listpack(pack) => pack.find(name, 1).is_some(),
-            Self::Table(fields) => {
-                fields.find(name).is_some_and(|field| is_live(field.expires_at_ms(), now_ms))
-            }
+            _ => self.get_with_expiry(name, now_ms).is_some(),
         }
     }
 
@@ -352,16 +230,24 @@ impl Hash {
         limits: &HashLimits,
         now_ms: u64,
     ) -> SetOutcome {
-        let Self::Listpack(pack) = self else {
-            return self.convert_to_table().set(name, value, ttl, now_ms);
-        };
-        let new_bytes = pack.bytes().saturating_add(name.len()).saturating_add(value.len());
-        if matches!(ttl, Ttl::At(_))
-            || name.len().max(value.len()) > limits.listpack_value
-            || new_bytes >= listpack::BYTES_MAX
-        {
-            return self.convert_to_table().set(name, value, ttl, now_ms);
+        if matches!((&*self, ttl), (Self::Listpack(_), Ttl::At(_))) {
+            self.convert_to_pack();
         }
+        let fits = |pack: &Listpack| {
+            let new_bytes = pack.bytes().saturating_add(name.len()).saturating_add(value.len());
+            name.len().max(value.len()) <= limits.listpack_value && new_bytes < listpack::BYTES_MAX
+        };
+        let pack = match self {
+            Self::Listpack(pack) if fits(pack) => pack,
+            Self::Expiring(pack) if fits(pack.as_listpack()) => {
+                let outcome = pack.set(name, value, ttl, now_ms);
+                if outcome == SetOutcome::New && pack.len() > limits.listpack_entries {
+                    self.convert_to_table();
+                }
+                return outcome;
+            }
+            _ => return self.convert_to_table().set(name, value, ttl, now_ms),
+        };
         match pack.find(name, 1) {
             Some(at) => {
                 let at = pack.next(at).expect("a value follows each name");
@@ -386,12 +272,14 @@ impl Hash {
                 Some(at) => pack.remove_at(at, 2) == 2,
                 None => false,
             },
+            Self::Expiring(pack) => pack.remove(name, now_ms),
             Self::Table(fields) => {
-                let live = fields.find(name).is_some_and(|f| is_live(f.expires_at_ms(), now_ms));
-                if live {
-                    fields.remove(name);
-                }
-                live
+                let hash = hash_bytes(name);
+                let is_expired = !is_live(fields.min_expiry_ms(), now_ms)
+                    && fields
+                        .find(hash, name)
+                        .is_some_and(|it| !is_live(it.expires_at_ms(), now_ms));
+                !is_expired && fields.remove(hash, name)
             }
         }
     }
@@ -404,26 +292,16 @@ impl Hash {
         expiry: Option<u64>,
         now_ms: u64,
     ) -> Option<Option<u64>> {
-        if matches!(self, Self::Listpack(_)) {
-            if !self.contains(name, now_ms) || expiry.is_none() {
-                return self.contains(name, now_ms).then_some(None);
+        match self {
+            Self::Listpack(pack) if expiry.is_none() => pack.find(name, 1).map(|_| None),
+            Self::Listpack(pack) => {
+                pack.find(name, 1)?;
+                self.convert_to_pack();
+                self.set_expiry(name, expiry, now_ms)
             }
-            self.convert_to_table();
+            Self::Expiring(pack) => pack.set_expiry(name, expiry, now_ms),
+            Self::Table(fields) => fields.set_expiry(name, expiry, now_ms),
         }
-        let Self::Table(fields) = self else { return None };
-        let hash = hash_bytes(name);
-        let mut field = fields.table.find_mut(hash, name)?;
-        let old = field.expires_at_ms();
-        if !is_live(old, now_ms) {
-            return None;
-        }
-        fields.undo_log.record(|| UndoRecord::Previous(field.clone()));
-        fields.field_bytes -= field.heap_bytes();
-        field.set_expiry(expiry);
-        fields.field_bytes += field.heap_bytes();
-        drop(field);
-        fields.record_expiry_change(hash, old, expiry);
-        Some(old)
     }
 
     /// Returns the names and values of the unexpired fields.
@@ -437,16 +315,17 @@ impl Hash {
     pub fn iter_all(&self) -> Iter<'_> {
         match self {
             Self::Listpack(pack) => Iter::Listpack(pack.pairs()),
-            Self::Table(fields) => Iter::Table(fields.table.iter()),
+            Self::Expiring(pack) => Iter::Expiring(pack.iter()),
+            Self::Table(fields) => Iter::Table(fields.iter()),
         }
     }
 
-    /// Calls `visit` with about `count` unexpired fields and returns the next cursor. A scan starts
-    /// with cursor 0 and is complete when 0 is returned. A field that is present throughout is
-    /// visited at least once.
+    /// Calls `visit` with the unexpired ones among about `count` fields, and returns the next
+    /// cursor. A scan starts with cursor 0 and is complete when 0 is returned. A field that is
+    /// present throughout is visited at least once.
     pub fn scan(
         &self,
-        mut cursor: u64,
+        cursor: u64,
         count: usize,
         now_ms: u64,
         mut visit: impl FnMut(Value<'_>, Value<'_>),
@@ -456,20 +335,8 @@ impl Hash {
             self.iter(now_ms).for_each(|(name, value)| visit(name, value));
             return 0;
         };
-        let mut seen = 0;
-        // Most buckets have fields. The bound limits the work in a nearly empty table.
-        for _ in 0..count.saturating_mul(10) {
-            cursor = fields.table.scan_page(cursor, |field| {
-                if is_live(field.expires_at_ms(), now_ms) {
-                    seen += 1;
-                    visit(Value::Str(field.name()), Value::Str(field.value()));
-                }
-            });
-            if cursor == 0 || seen >= count {
-                break;
-            }
-        }
-        cursor
+        fields
+            .scan(cursor, count, now_ms, |it| visit(Value::Str(it.name()), Value::Str(it.value())))
     }
 
     /// Returns a uniformly random unexpired field.
@@ -484,19 +351,25 @@ impl Hash {
                 let at = pack.seek(2 * rng.random_range(0..pack.len() / 2) as isize)?;
                 Some((pack.at(at), pack.at(pack.next(at)?)))
             }
-            Self::Table(fields) => {
-                // Retry if the field has expired. Repeated misses mean that most have expired, so
-                // fall back to a full scan.
-                for _ in 0..32 {
-                    let field = fields.table.random(rng)?;
-                    if is_live(field.expires_at_ms(), now_ms) {
-                        return Some(name_and_value(&field));
-                    }
-                }
-                let live: Vec<_> = self.iter(now_ms).collect();
-                live.choose(rng).copied()
-            }
+            Self::Expiring(pack) => pack.random(now_ms, rng).map(|(name, value, _)| (name, value)),
+            Self::Table(fields) => fields.random(now_ms, rng).as_ref().map(name_and_value),
         }
+    }
+
+    /// Returns uniformly random unexpired fields with repetition. The iterator is endless or empty.
+    pub fn random_fields(
+        &self,
+        now_ms: u64,
+        rng: &mut impl RngCore,
+    ) -> impl Iterator<Item = (Value<'_>, Value<'_>)> {
+        let list = move || (!matches!(self, Self::Table(_))).then(|| self.iter(now_ms).collect());
+        repeat_draws(rng, move |rng| self.random(now_ms, rng), list)
+    }
+
+    /// See [`ElementTable::draw_cost`].
+    #[inline]
+    pub fn draw_cost(&self, now_ms: u64) -> usize {
+        if let Self::Table(fields) = self { fields.draw_cost(now_ms) } else { 0 }
     }
 
     /// Returns a uniformly random sample of `count` distinct unexpired fields, or all of them if
@@ -507,20 +380,8 @@ impl Hash {
         now_ms: u64,
         rng: &mut R,
     ) -> Vec<(Value<'_>, Value<'_>)> {
-        // For a small sample, draw random fields until there are enough. Otherwise choose from a
-        // list of all fields.
-        if let Self::Table(fields) = self
-            && count <= (fields.table.len() - fields.volatile_count) / 3
-        {
-            let mut chosen = HashSet::with_capacity(count);
-            let mut pairs = Vec::with_capacity(count);
-            while pairs.len() < count {
-                let Some(field) = fields.table.random(rng) else { break };
-                if is_live(field.expires_at_ms(), now_ms) && chosen.insert(field.raw()) {
-                    pairs.push(name_and_value(&field));
-                }
-            }
-            return pairs;
+        if let Self::Table(fields) = self {
+            return fields.sample(count, now_ms, rng).map(|it| name_and_value(&it)).collect();
         }
         let all: Vec<_> = self.iter(now_ms).collect();
         if count >= all.len() {
@@ -529,26 +390,24 @@ impl Hash {
         index::sample(rng, all.len(), count).iter().map(|at| all[at]).collect()
     }
 
-    /// Removes the fields that have expired at `now_ms`. See [`Table::sweep_expired`].
-    pub fn sweep_expired(
-        &mut self,
-        now_ms: u64,
-        budget: usize,
-        cursor: u64,
-        mut expired: impl FnMut(Field),
-    ) -> SweepProgress {
-        let Self::Table(fields) = self else { return SweepProgress::default() };
-        if fields.volatile_count == 0 {
-            return SweepProgress::default();
+    /// Removes and returns up to `limit` fields that have expired at `now_ms`, the earliest first.
+    pub fn remove_expired(&mut self, now_ms: u64, limit: usize) -> Vec<Field> {
+        let mut removed = Vec::new();
+        match self {
+            Self::Listpack(_) => {}
+            Self::Expiring(pack) => pack.remove_expired(now_ms, limit, |(name, value, expiry)| {
+                let [name_digits, value_digits] = &mut [itoa::Buffer::new(); 2];
+                removed.push(Field::new(
+                    name.bytes(name_digits),
+                    value.bytes(value_digits),
+                    expiry,
+                ));
+            }),
+            Self::Table(fields) => {
+                removed.extend(from_fn(|| fields.pop_expired(now_ms)).take(limit))
+            }
         }
-        let undo_log = &mut fields.undo_log;
-        let sweep = fields.table.sweep_expired(now_ms, budget, cursor, |field| {
-            undo_log.record(|| UndoRecord::Previous(field.clone()));
-            fields.field_bytes -= field.heap_bytes();
-            expired(field);
-        });
-        fields.volatile_count -= sweep.removed;
-        sweep
+        removed
     }
 
     // --- rollback -------------------------------------------------------------------------------
@@ -557,19 +416,19 @@ impl Hash {
     /// copy instead. If the hash is already recording, does nothing and returns `true`.
     pub fn start_recording(&mut self) -> bool {
         let Self::Table(fields) = self else { return false };
-        fields.undo_log.start_recording();
+        fields.start_recording();
         true
     }
 
     /// Returns `true` if changes are being recorded.
     pub fn is_recording(&self) -> bool {
-        matches!(self, Self::Table(fields) if fields.undo_log.is_recording())
+        matches!(self, Self::Table(fields) if fields.is_recording())
     }
 
     /// Keeps the changes and discards the undo log.
     pub fn commit(&mut self) {
         if let Self::Table(fields) = self {
-            fields.undo_log.commit();
+            fields.commit();
         }
     }
 
@@ -586,14 +445,8 @@ impl Hash {
     pub fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut Cursor) -> bool {
         match self {
             Self::Listpack(pack) => pack.defragment(defrag),
-            Self::Table(fields) => {
-                return cursor.resume(|position: &mut DefragCursor| {
-                    if *position == DefragCursor::default() {
-                        defrag.boxed(fields);
-                    }
-                    fields.table.defragment(defrag, position, Field::defragment)
-                });
-            }
+            Self::Expiring(pack) => pack.defragment(defrag),
+            Self::Table(fields) => return fields.defragment(defrag, cursor),
         }
         true
     }
@@ -601,32 +454,26 @@ impl Hash {
 
 impl IncrementalSnapshot for Hash {
     fn is_large(&self) -> bool {
-        let Self::Table(fields) = self else { return false };
-        is_large_collection(self.len(), fields.table.iter().map(|field| field.heap_bytes()))
+        matches!(self, Self::Table(fields) if fields.is_large())
     }
 
     fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
         if let Self::Table(fields) = self {
-            fields.undo_log.start_snapshot(TableSnapshot::new(sink));
+            fields.start_snapshot(sink);
         }
     }
 
     fn snapshot_sink(&self) -> Option<&Arc<dyn SnapshotSink>> {
-        let Self::Table(fields) = self else { return None };
-        fields.undo_log.snapshot().map(|snapshot| &snapshot.sink)
+        if let Self::Table(fields) = self { fields.snapshot_sink() } else { None }
     }
 
     fn snapshot_step(&mut self, count: usize) -> bool {
-        let Self::Table(fields) = self else { return true };
-        let FieldTable { table, undo_log, .. } = &mut **fields;
-        undo_log
-            .snapshot_mut()
-            .is_none_or(|snapshot| snapshot.step(table, count.div_ceil(8), snapshot_part))
+        if let Self::Table(fields) = self { fields.snapshot_step(count) } else { true }
     }
 
     fn end_snapshot(&mut self) {
         if let Self::Table(fields) = self {
-            fields.undo_log.end_snapshot();
+            fields.end_snapshot();
         }
     }
 }
@@ -639,16 +486,18 @@ fn name_and_value<'t>(field: &Ref<'t, Field>) -> (Value<'t>, Value<'t>) {
 /// An iterator over the fields of a hash and their expiry times, including expired fields.
 pub enum Iter<'a> {
     Listpack(listpack::Pairs<'a>),
+    Expiring(PackIter<'a, true>),
     Table(table::Iter<'a, Field>),
 }
 
 impl<'a> Iterator for Iter<'a> {
-    type Item = (Value<'a>, Value<'a>, Option<u64>);
+    type Item = Item<'a>;
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         match self {
             Self::Listpack(pairs) => pairs.next().map(|(name, value)| (name, value, None)),
+            Self::Expiring(items) => items.next(),
             Self::Table(fields) => fields.next().map(|field| {
                 let (name, value) = name_and_value(&field);
                 (name, value, field.expires_at_ms())
@@ -730,11 +579,9 @@ mod tests {
             assert!(hash.contains(&name.to_vec(), later));
             assert_eq!(hash.sample(20, later, &mut rng).len(), 7);
         }
-        let mut removed = Vec::new();
-        let sweep = hash.sweep_expired(later, 100, 0, |field| removed.push(field.name().to_vec()));
-        removed.sort();
+        let removed = hash.remove_expired(later, 100);
+        let removed = Vec::from_iter(removed.iter().map(Field::name));
         assert_eq!(removed, [b"field:0", b"field:2", b"field:3"]);
-        assert_eq!((sweep.cursor, sweep.removed), (0, 3));
         assert_eq!((hash.len(), hash.volatile_len()), (7, 4));
         assert_eq!(hash.min_expiry_ms(), Some(NOW + 14));
         assert_eq!(hash.random(u64::MAX, &mut rng).map(|_| ()), Some(()));
@@ -804,14 +651,9 @@ mod tests {
         (fields.collect(), hash.len(), hash.volatile_len())
     }
 
-    /// Sweeps the hash itself and returns the removed names. Sweeping a clone would not test the
-    /// stored expiry bounds, because cloning recomputes them.
+    /// Removes the expired fields and returns their names.
     fn sweep(hash: &mut Hash, now_ms: u64) -> BTreeSet<Vec<u8>> {
-        let mut removed = BTreeSet::new();
-        hash.sweep_expired(now_ms, usize::MAX, 0, |field| {
-            _ = removed.insert(field.name().to_vec())
-        });
-        removed
+        hash.remove_expired(now_ms, usize::MAX).iter().map(|it| it.name().to_vec()).collect()
     }
 
     proptest! {
@@ -834,7 +676,7 @@ mod tests {
                         Op::SetExpiry(name, after) => {
                             hash.set_expiry(name.as_bytes(), after.map(|after| now + after), now);
                         }
-                        Op::Sweep => _ = hash.sweep_expired(now, usize::MAX, 0, drop),
+                        Op::Sweep => _ = hash.remove_expired(now, usize::MAX),
                     }
                 }
             };
@@ -893,7 +735,7 @@ mod tests {
                         prop_assert_eq!(hash.set_expiry(name.as_bytes(), at, now), old);
                     }
                     Op::Sweep => {
-                        hash.sweep_expired(now, usize::MAX, 0, drop);
+                        hash.remove_expired(now, usize::MAX);
                         prop_assert_eq!(hash.len(), model.len());
                     }
                 }

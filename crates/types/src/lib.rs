@@ -8,6 +8,7 @@ pub mod codec;
 mod defrag_tests;
 mod deque_snapshot;
 pub mod double;
+pub mod elements;
 pub mod geo;
 pub mod hash;
 pub mod hll;

@@ -37,6 +37,7 @@ mod value;
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
 use tsubame_base::sys::defrag::Defrag;
 
 pub use self::builder::Builder;
@@ -365,6 +366,13 @@ impl Listpack {
     pub fn replace(&mut self, pos: usize, value: &[u8]) {
         let old = pos..pos + entry_size(self.as_bytes(), pos);
         self.splice(old, 1, &[Encoded::new(value)]);
+    }
+
+    /// Replaces the `count` entries at `pos`, which must exist, with `values`.
+    pub(crate) fn splice_values(&mut self, pos: usize, count: usize, values: &[Value<'_>]) {
+        let end = (0..count).fold(pos, |end, _| end + entry_size(self.as_bytes(), end));
+        let entries: SmallVec<[_; 3]> = values.iter().copied().map(Encoded::from).collect();
+        self.splice(pos..end, count, &entries);
     }
 
     /// Removes the entry at `pos`. Returns the position of the following entry, if any.

@@ -1,12 +1,12 @@
 //! The set type.
 //!
 //! A set of only integers is a sorted array ([`Intset`]). A set of a few short strings is a
-//! listpack. Any other set is a hash table of [`Member`] blobs. As in Valkey, a set converts to the
-//! next encoding when it outgrows one, and does not convert back when it shrinks. This module does
-//! not depend on keys, clients or RESP.
+//! listpack, or an [`ExpiryPack`] once a member gets an expiry time. Any other set is an
+//! [`ElementTable`]. As in Valkey, a set converts to the next encoding when it outgrows one, and
+//! does not convert back when it shrinks. This module does not depend on keys, clients or RESP.
 //!
-//! Only the members of a table can have expiry times. The methods of [`Set`] treat an expired
-//! member like any other until it is removed. A [`LiveSet`] hides such members.
+//! The methods of [`Set`] treat an expired member like any other until it is removed. A [`LiveSet`]
+//! hides such members.
 //!
 //! # Invariants
 //! - Members are unique. An intset only represents strings that are canonical integers.
@@ -14,23 +14,18 @@
 
 mod expiry;
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
-use rand::seq::{IndexedRandom, index};
 use rand::{Rng, RngCore};
-use tsubame_base::sys::allocation_bytes;
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 
 pub use self::expiry::{EXPIRY_MS_MAX, LiveSet};
-use super::blob::{Member, estimate_allocations};
+use super::blob::Member;
+use super::elements::{ElementTable, ExpiryPack, PackIter};
 use super::intset::Intset;
 use super::listpack::{self, Listpack, Value, canonical_int};
-use super::snapshot::{
-    IncrementalSnapshot, SnapshotPart, SnapshotSink, TableSnapshot, is_large_collection,
-};
-use super::table::{self, DefragCursor, Table, hash_bytes};
-use super::undo_log::{ChangeObserver, UndoLog};
+use super::snapshot::{IncrementalSnapshot, SnapshotSink};
+use super::table::{self, hash_bytes};
 
 /// The limits up to which a set keeps a compact encoding (`set-max-*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,122 +46,8 @@ impl Default for SetLimits {
 pub enum Set {
     Intset(Intset),
     Listpack(Listpack),
-    Table(Box<MemberTable>),
-}
-
-/// The members of a large set.
-#[derive(Debug, Clone, Default)]
-pub struct MemberTable {
-    table: Table<Member>,
-    totals: Totals,
-    undo_log: UndoLog<UndoRecord, TableSnapshot>,
-}
-
-const _: () = assert!(size_of::<MemberTable>() <= 48);
-
-/// Two counters in one word, which keeps a table in its allocation size class.
-///
-/// The high 40 bits are the sum of the sizes of the members, and serve only for estimates. The low
-/// 24 bits count the members with an expiry time. That count stays at its maximum once it reaches
-/// it, so zero always means none.
-#[derive(Debug, Clone, Copy, Default)]
-struct Totals(u64);
-
-impl Totals {
-    const COUNT_BITS: u32 = 24;
-    const COUNT_MAX: u64 = (1 << Self::COUNT_BITS) - 1;
-
-    fn member_bytes(self) -> usize {
-        (self.0 >> Self::COUNT_BITS) as usize
-    }
-
-    #[inline]
-    fn volatile_count(self) -> u64 {
-        self.0 & Self::COUNT_MAX
-    }
-
-    #[inline]
-    fn share_of(self, member: &Member) -> u64 {
-        let counts = member.expires_at_ms().is_some() && self.volatile_count() < Self::COUNT_MAX;
-        (member.heap_bytes() as u64) << Self::COUNT_BITS | u64::from(counts)
-    }
-
-    #[inline]
-    fn add(&mut self, member: &Member) {
-        self.0 = self.0.wrapping_add(self.share_of(member));
-    }
-
-    #[inline]
-    fn remove(&mut self, member: &Member) {
-        self.0 = self.0.wrapping_sub(self.share_of(member));
-    }
-}
-
-/// The information needed to revert one change to a large set.
-#[derive(Debug)]
-enum UndoRecord {
-    Added(Member),
-    Removed(Member),
-}
-
-impl ChangeObserver<UndoRecord> for TableSnapshot {
-    fn on_change(&mut self, record: &UndoRecord) {
-        let (UndoRecord::Added(member) | UndoRecord::Removed(member)) = record;
-        if self.before_change(hash_bytes(member.bytes()))
-            && matches!(record, UndoRecord::Removed(_))
-        {
-            self.sink.write_part(snapshot_part(member));
-        }
-    }
-}
-
-fn snapshot_part(member: &Member) -> SnapshotPart<'_> {
-    SnapshotPart::member(member.bytes(), member.expires_at_ms())
-}
-
-impl MemberTable {
-    /// Adds a member that is absent.
-    #[inline]
-    fn insert(&mut self, hash: u64, member: Member) {
-        self.totals.add(&member);
-        self.table.insert_unique(hash, member);
-    }
-
-    /// Adds a member. Returns `false` if it was already present.
-    #[inline]
-    fn add(&mut self, member: &[u8]) -> bool {
-        let hash = hash_bytes(member);
-        let absent = !self.table.contains(hash, member);
-        if absent {
-            self.undo_log.record(|| UndoRecord::Added(Member::new(member)));
-            self.insert(hash, Member::new(member));
-        }
-        absent
-    }
-
-    /// Removes a member. Returns `false` if it was not present.
-    fn remove(&mut self, member: &[u8]) -> bool {
-        let removed = self.table.remove(hash_bytes(member), member);
-        let present = removed.is_some();
-        if let Some(removed) = removed {
-            self.totals.remove(&removed);
-            self.undo_log.record(|| UndoRecord::Removed(removed));
-        }
-        present
-    }
-
-    fn rollback(&mut self) {
-        for record in self.undo_log.take_records() {
-            match record {
-                UndoRecord::Added(member) => {
-                    self.remove(member.bytes());
-                }
-                UndoRecord::Removed(member) => {
-                    self.insert(hash_bytes(member.bytes()), member);
-                }
-            }
-        }
-    }
+    Expiring(ExpiryPack<false>),
+    Table(Box<ElementTable<Member>>),
 }
 
 const _: () = assert!(size_of::<Set>() <= 16);
@@ -187,7 +68,8 @@ impl Set {
         match self {
             Self::Intset(ints) => ints.len(),
             Self::Listpack(pack) => pack.len(),
-            Self::Table(members) => members.table.len(),
+            Self::Expiring(pack) => pack.len(),
+            Self::Table(members) => members.len(),
         }
     }
 
@@ -205,11 +87,8 @@ impl Set {
                 false
             }
             Self::Listpack(pack) => pack.prefetch_search(depth, member),
-            Self::Table(members) if depth == 0 => {
-                table::prefetch_all(&**members);
-                true
-            }
-            Self::Table(members) => members.table.prefetch_stage(depth - 1, member),
+            Self::Expiring(pack) => pack.as_listpack().prefetch_search(depth, member),
+            Self::Table(members) => members.prefetch(depth, member),
         }
     }
 
@@ -218,7 +97,7 @@ impl Set {
         match self {
             Self::Intset(_) => "intset",
             Self::Listpack(_) => "listpack",
-            Self::Table(_) => "hashtable",
+            Self::Expiring(_) | Self::Table(_) => "hashtable",
         }
     }
 
@@ -228,18 +107,14 @@ impl Set {
         match self {
             Self::Intset(ints) => ints.heap_bytes(),
             Self::Listpack(pack) => pack.heap_bytes(),
-            Self::Table(members) => {
-                let sizes = members.table.iter().map(|member| member.heap_bytes());
-                allocation_bytes(size_of::<MemberTable>())
-                    + members.table.allocated_bytes()
-                    + estimate_allocations(members.totals.member_bytes(), sizes, samples)
-            }
+            Self::Expiring(pack) => pack.as_listpack().heap_bytes(),
+            Self::Table(members) => members.heap_bytes(samples),
         }
     }
 
     /// Returns the approximate number of allocations that dropping the set frees.
     pub fn free_effort(&self) -> usize {
-        if let Self::Table(members) = self { members.table.len() } else { 1 }
+        if let Self::Table(members) = self { members.len() } else { 1 }
     }
 
     /// Chooses the encoding before adding `count` members, starting with `first`. This is only a
@@ -255,7 +130,7 @@ impl Set {
         }
         let limit = match self {
             Self::Intset(_) => limits.intset_entries,
-            Self::Listpack(_) => limits.listpack_entries,
+            Self::Listpack(_) | Self::Expiring(_) => limits.listpack_entries,
             Self::Table(_) => return,
         };
         if count > limit {
@@ -266,7 +141,7 @@ impl Set {
     /// Reserves capacity for `count` members. Only affects a table that has not allocated yet.
     pub fn reserve(&mut self, count: usize) {
         if let Self::Table(members) = self {
-            members.table.reserve(count);
+            members.reserve(count);
         }
     }
 
@@ -287,7 +162,21 @@ impl Set {
                 }
                 is_absent
             }
-            Self::Table(members) => members.add(member),
+            Self::Expiring(pack) => {
+                let is_absent = pack.get(member).is_none();
+                if is_absent {
+                    self.put(member, None, limits);
+                }
+                is_absent
+            }
+            Self::Table(members) => {
+                let hash = hash_bytes(member);
+                let is_absent = members.find(hash, member).is_none();
+                if is_absent {
+                    members.insert(hash, Member::new(member));
+                }
+                is_absent
+            }
         }
     }
 
@@ -300,9 +189,7 @@ impl Set {
             {
                 pack.push_back(member);
             }
-            _ => {
-                self.convert_to_table().add(member);
-            }
+            _ => self.convert_to_table().insert(hash_bytes(member), Member::new(member)),
         }
     }
 
@@ -364,13 +251,13 @@ impl Set {
         }
     }
 
-    fn convert_to_table(&mut self) -> &mut MemberTable {
+    fn convert_to_table(&mut self) -> &mut ElementTable<Member> {
         if !matches!(self, Self::Table(_)) {
-            let mut members = Box::<MemberTable>::default();
+            let mut members = Box::<ElementTable<Member>>::default();
             let mut digits = itoa::Buffer::new();
-            for member in self.iter() {
+            for (member, expiry) in self.entries() {
                 let bytes = member.bytes(&mut digits);
-                members.insert(hash_bytes(bytes), Member::new(bytes));
+                members.insert(hash_bytes(bytes), Member::with_expiry(bytes, expiry));
             }
             *self = Self::Table(members);
         }
@@ -391,7 +278,8 @@ impl Set {
                 }
                 None => false,
             },
-            Self::Table(members) => members.remove(member),
+            Self::Expiring(pack) => pack.remove(member, 0),
+            Self::Table(members) => members.remove(hash_bytes(member), member),
         }
     }
 
@@ -399,7 +287,8 @@ impl Set {
         match self {
             Self::Intset(ints) => canonical_int(member).is_some_and(|int| ints.contains(int)),
             Self::Listpack(pack) => pack.find(member, 0).is_some(),
-            Self::Table(members) => members.table.contains(hash_bytes(member), member),
+            Self::Expiring(pack) => pack.get(member).is_some(),
+            Self::Table(members) => members.find(hash_bytes(member), member).is_some(),
         }
     }
 
@@ -415,85 +304,29 @@ impl Set {
         match self {
             Self::Intset(ints) => Iter::Intset(ints, 0),
             Self::Listpack(pack) => Iter::Listpack(pack.iter()),
-            Self::Table(members) => Iter::Table(members.table.iter()),
+            Self::Expiring(pack) => Iter::Expiring(pack.iter()),
+            Self::Table(members) => Iter::Table(members.iter()),
         }
     }
 
-    /// Calls `visit` with about `count` members and returns the next cursor. A scan starts with
-    /// cursor 0 and is complete when 0 is returned. A member that is present throughout is visited
-    /// at least once.
-    pub fn scan(&self, mut cursor: u64, count: usize, mut visit: impl FnMut(Value<'_>)) -> u64 {
-        let Self::Table(members) = self else {
-            // A compact set is visited in one call, so it cannot change during the scan.
-            self.iter().for_each(visit);
-            return 0;
-        };
-        let mut seen = 0;
-        // Most buckets have members. The bound limits the work in a nearly empty table.
-        for _ in 0..count.saturating_mul(10) {
-            cursor = members.table.scan_page(cursor, |member| {
-                seen += 1;
-                visit(Value::Str(member.bytes()));
-            });
-            if cursor == 0 || seen >= count {
-                break;
-            }
-        }
-        cursor
-    }
-
-    /// Returns a uniformly random member.
-    pub fn random<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<Value<'_>> {
+    /// Returns a uniformly random member that has not expired at `now_ms`.
+    fn random<R: RngCore + ?Sized>(&self, now_ms: u64, rng: &mut R) -> Option<Value<'_>> {
         if self.is_empty() {
             return None;
         }
         match self {
             Self::Intset(ints) => ints.get(rng.random_range(0..ints.len())).map(Value::Int),
             Self::Listpack(pack) => pack.get(rng.random_range(0..pack.len()) as isize),
-            Self::Table(members) => {
-                members.table.random(rng).map(|member| Value::Str(member.key()))
-            }
+            Self::Expiring(pack) => pack.random(now_ms, rng).map(|(member, ..)| member),
+            Self::Table(members) => members.random(now_ms, rng).map(|it| Value::Str(it.key())),
         }
     }
 
     /// Removes and returns a uniformly random member.
     pub fn pop<R: RngCore + ?Sized>(&mut self, rng: &mut R) -> Option<Vec<u8>> {
-        let member = self.random(rng)?.to_vec();
+        let member = self.random(0, rng)?.to_vec();
         self.remove(&member);
         Some(member)
-    }
-
-    /// Returns a uniformly random sample of `count` distinct members, or all of them if there are
-    /// fewer.
-    pub fn sample<R: RngCore + ?Sized>(&self, count: usize, rng: &mut R) -> Vec<Value<'_>> {
-        let len = self.len();
-        if count >= len {
-            return self.iter().collect();
-        }
-        match self {
-            Self::Intset(ints) => index::sample(rng, len, count)
-                .iter()
-                .filter_map(|i| ints.get(i).map(Value::Int))
-                .collect(),
-            // For a small sample, draw random members until there are enough. Otherwise choose from
-            // a list of all members.
-            Self::Table(members) if count * 3 <= len => {
-                let table = &members.table;
-                let mut chosen = HashSet::with_capacity(count);
-                let mut sample = Vec::with_capacity(count);
-                while sample.len() < count {
-                    let Some(member) = table.random(rng) else { break };
-                    if chosen.insert(member.raw()) {
-                        sample.push(Value::Str(member.key()));
-                    }
-                }
-                sample
-            }
-            Self::Listpack(_) | Self::Table(_) => {
-                let all: Vec<_> = self.iter().collect();
-                all.choose_multiple(rng, count).copied().collect()
-            }
-        }
     }
 
     // --- rollback -------------------------------------------------------------------------------
@@ -502,24 +335,24 @@ impl Set {
     /// copy instead. If the set is already recording, does nothing and returns `true`.
     pub fn start_recording(&mut self) -> bool {
         let Self::Table(members) = self else { return false };
-        members.undo_log.start_recording();
+        members.start_recording();
         true
     }
 
     /// Returns `true` if changes are being recorded.
     pub fn is_recording(&self) -> bool {
-        matches!(self, Self::Table(members) if members.undo_log.is_recording())
+        matches!(self, Self::Table(members) if members.is_recording())
     }
 
     /// Returns `true` while recording or during a snapshot, when the encoding must not change.
     fn is_undo_log_active(&self) -> bool {
-        matches!(self, Self::Table(members) if members.undo_log.is_active())
+        matches!(self, Self::Table(members) if members.is_observed())
     }
 
     /// Keeps the changes and discards the undo log.
     pub fn commit(&mut self) {
         if let Self::Table(members) = self {
-            members.undo_log.commit();
+            members.commit();
         }
     }
 
@@ -537,14 +370,8 @@ impl Set {
         match self {
             Self::Intset(ints) => ints.defragment(defrag),
             Self::Listpack(pack) => pack.defragment(defrag),
-            Self::Table(members) => {
-                return cursor.resume(|position: &mut DefragCursor| {
-                    if *position == DefragCursor::default() {
-                        defrag.boxed(members);
-                    }
-                    members.table.defragment(defrag, position, Member::defragment)
-                });
-            }
+            Self::Expiring(pack) => pack.defragment(defrag),
+            Self::Table(members) => return members.defragment(defrag, cursor),
         }
         true
     }
@@ -552,32 +379,26 @@ impl Set {
 
 impl IncrementalSnapshot for Set {
     fn is_large(&self) -> bool {
-        let Self::Table(members) = self else { return false };
-        is_large_collection(self.len(), members.table.iter().map(|member| member.heap_bytes()))
+        matches!(self, Self::Table(members) if members.is_large())
     }
 
     fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
         if let Self::Table(members) = self {
-            members.undo_log.start_snapshot(TableSnapshot::new(sink));
+            members.start_snapshot(sink);
         }
     }
 
     fn snapshot_sink(&self) -> Option<&Arc<dyn SnapshotSink>> {
-        let Self::Table(members) = self else { return None };
-        members.undo_log.snapshot().map(|snapshot| &snapshot.sink)
+        if let Self::Table(members) = self { members.snapshot_sink() } else { None }
     }
 
     fn snapshot_step(&mut self, count: usize) -> bool {
-        let Self::Table(members) = self else { return true };
-        let MemberTable { table, undo_log, .. } = &mut **members;
-        undo_log
-            .snapshot_mut()
-            .is_none_or(|snapshot| snapshot.step(table, count.div_ceil(8), snapshot_part))
+        if let Self::Table(members) = self { members.snapshot_step(count) } else { true }
     }
 
     fn end_snapshot(&mut self) {
         if let Self::Table(members) = self {
-            members.undo_log.end_snapshot();
+            members.end_snapshot();
         }
     }
 }
@@ -613,6 +434,7 @@ impl<'a> IntoIterator for &'a Set {
 pub enum Iter<'a> {
     Intset(&'a Intset, usize),
     Listpack(listpack::Iter<'a>),
+    Expiring(PackIter<'a, false>),
     Table(table::Iter<'a, Member>),
 }
 
@@ -627,6 +449,7 @@ impl<'a> Iterator for Iter<'a> {
                 ints.get(*at - 1).map(Value::Int)
             }
             Self::Listpack(entries) => entries.next(),
+            Self::Expiring(items) => items.next().map(|(member, ..)| member),
             Self::Table(members) => members.next().map(|member| Value::Str(member.key())),
         }
     }
@@ -706,15 +529,15 @@ mod tests {
         for set in [numbers(0..50).into_iter().collect::<Set>(), words(50), words(400)] {
             let len = set.len();
             for count in [0, 1, 10, len - 1, len, len + 5] {
-                let sample = set.sample(count, &mut rng);
+                let sample = set.live(0).sample(count, &mut rng);
                 let distinct: BTreeSet<_> = sample.iter().map(|v| v.to_vec()).collect();
                 assert_eq!((sample.len(), distinct.len()), (count.min(len), count.min(len)));
                 assert!(distinct.iter().all(|member| set.contains(member)));
             }
             let mut drawn = std::collections::HashMap::new();
             for _ in 0..len * 50 {
-                *drawn.entry(set.random(&mut rng).unwrap().to_vec()).or_insert(0) += 1;
-                for member in set.sample(len / 10, &mut rng) {
+                *drawn.entry(set.random(0, &mut rng).unwrap().to_vec()).or_insert(0) += 1;
+                for member in set.live(0).sample(len / 10, &mut rng) {
                     *drawn.entry(member.to_vec()).or_insert(0) += 1;
                 }
             }
@@ -738,7 +561,7 @@ mod tests {
         let (mut cursor, mut seen, mut calls) = (0, BTreeSet::new(), 0);
         loop {
             let mut visited = 0;
-            cursor = big.scan(cursor, 10, |member| {
+            cursor = big.live(0).scan(cursor, 10, |member| {
                 seen.insert(member.to_vec());
                 visited += 1;
             });

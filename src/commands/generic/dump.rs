@@ -402,7 +402,7 @@ fn propagate_restore(
     }
     let mut fields_by_time = BTreeMap::<_, Vec<_>>::new();
     if let Some(Obj::Hash(hash)) = entry.obj()
-        && hash.volatile_len() > 0
+        && hash.is_volatile()
     {
         for (name, _, expires_at_ms) in hash.iter_all() {
             expires_at_ms.inspect(|at| fields_by_time.entry(*at).or_default().push(name));

@@ -61,7 +61,7 @@ fn hincrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         };
         let overflow = CommandError::err("increment or decrement would overflow");
         let sum = old.checked_add(increment).ok_or(overflow)?;
-        let is_stored = hash.volatile_len() == 0;
+        let is_stored = !hash.is_volatile();
         if is_stored {
             hash.set(name, digits.format(sum).as_bytes(), Ttl::Keep, &limits, cutoff_ms);
         }

@@ -67,7 +67,7 @@ impl Collection for Hash {
 
     #[inline]
     fn is_volatile(&self) -> bool {
-        self.volatile_len() > 0
+        Self::is_volatile(self)
     }
 
     fn expiry(&self, name: &[u8], now_ms: u64) -> Option<Option<u64>> {

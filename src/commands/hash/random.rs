@@ -54,18 +54,17 @@ fn hrandfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (start, len_max) =
         (cx.reply.len(), cx.random_reply_len_max(count.unwrap_or(0).unsigned_abs()));
     let hash = cx.ks.read::<Hash>(&key)?;
-    // `first` is `None` if all fields have expired.
-    let first = hash.and_then(|hash| hash.random(expiry_cutoff_ms, &mut rng));
-    let (Some(hash), Some(first)) = (hash, first) else {
+    let Some(hash) = hash.filter(|hash| hash.expired_len(expiry_cutoff_ms) < hash.len()) else {
         match count {
             None => cx.reply.null(),
             Some(_) => cx.reply.array(0),
         }
         return Ok(());
     };
-    offload_if_expensive(sample_steps(count, hash.len()), cx.can_offload)?;
+    let steps = sample_steps(count, hash.len()).max(hash.draw_cost(expiry_cutoff_ms));
+    offload_if_expensive(steps, cx.can_offload)?;
     match count {
-        None => bulk_or_null(&mut cx.reply, Some(first.0)),
+        None => bulk_or_null(&mut cx.reply, hash.random(expiry_cutoff_ms, &mut rng).map(|it| it.0)),
         Some(count @ 0..) => {
             let fields = hash.sample(count as usize, expiry_cutoff_ms, &mut rng);
             write_header(&mut cx.reply, fields.len(), with_values);
@@ -75,14 +74,16 @@ fn hrandfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Some(count) => {
             let (count, len_max) = (count.unsigned_abs(), len_max?);
             write_header(&mut cx.reply, count as usize, with_values);
-            write_field(&mut cx.reply, first, with_values);
-            for _ in 1..count {
-                if cx.reply.len() > len_max {
-                    return cx.reject_oversized_reply(start);
+            let fields = hash.random_fields(expiry_cutoff_ms, &mut rng);
+            let fits = fields.take(count as usize).enumerate().all(|(index, field)| {
+                let has_room = index == 0 || cx.reply.len() <= len_max;
+                if has_room {
+                    write_field(&mut cx.reply, field, with_values);
                 }
-                let field =
-                    hash.random(expiry_cutoff_ms, &mut rng).expect("the hash has a live field");
-                write_field(&mut cx.reply, field, with_values);
+                has_room
+            });
+            if !fits {
+                return cx.reject_oversized_reply(start);
             }
         }
     }

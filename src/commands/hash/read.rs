@@ -202,12 +202,9 @@ fn reply_all(
     Ok(())
 }
 
-/// Returns the number of unexpired fields. Iterates only if a field may have expired.
+/// Returns the number of unexpired fields.
 fn live_len(hash: &Hash, expiry_cutoff_ms: u64) -> usize {
-    match hash.min_expiry_ms() {
-        Some(at) if at <= expiry_cutoff_ms => hash.iter(expiry_cutoff_ms).count(),
-        _ => hash.len(),
-    }
+    hash.len() - hash.expired_len(expiry_cutoff_ms)
 }
 
 fn hlen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

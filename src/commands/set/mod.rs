@@ -16,7 +16,7 @@ mod ttl;
 use tsubame_storage::keyspace::{FromConfig, Key, Keyspace, WrongType};
 use tsubame_types::set::{LiveSet, Set, SetLimits};
 
-use super::cost::offload_if_expensive;
+use super::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use super::{CommandResult, CommandSpec, Cx};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
@@ -45,7 +45,7 @@ fn read<'a>(ks: &'a mut Keyspace<'_>, key: &Key<'_>) -> Result<Option<LiveSet<'a
 /// Deletes the expired members of the sets from which a command computes a result to store.
 /// Like the expiry of a key, this remains valid if the command is restarted.
 pub(super) fn expire_sources(cx: &mut Cx<'_>, keys: &[Key<'_>]) -> CommandResult {
-    let steps: usize = keys.iter().filter_map(|key| cx.ks.len_of_due_set(key)).sum();
+    let steps: usize = keys.iter().map(|key| cx.ks.expired_members(key) * STEPS_PER_UPDATE).sum();
     if steps > 0 && cx.ks.is_logged() {
         offload_if_expensive(steps, cx.can_offload)?;
         keys.iter().for_each(|key| cx.ks.expire_all_members(key));

@@ -71,7 +71,7 @@ fn spop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     offload_if_expensive(pop_count * STEPS_PER_UPDATE, cx.can_offload)?;
     if set.is_volatile() {
         let (live, rng) = (set.live(cutoff_ms), &mut rand::rng());
-        offload_if_expensive(live.draw_cost(rng), cx.can_offload)?;
+        offload_if_expensive(live.draw_cost(), cx.can_offload)?;
         let sample = live.sample(pop_count, rng);
         let popped: Vec<_> = sample.into_iter().map(Value::to_vec).collect();
         match count {
@@ -153,7 +153,7 @@ fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     let mut rng = rand::rng();
-    let steps = sample_steps(count, set.len_max()).max(set.draw_cost(&mut rng));
+    let steps = sample_steps(count, set.len_max()).max(set.draw_cost());
     offload_if_expensive(steps, cx.can_offload)?;
     match count {
         None => match set.random_members(&mut rng).next() {

@@ -40,9 +40,9 @@ fn sscan(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     offload_if_expensive(options.count.min(set.len_max()), cx.can_offload)?;
     let mut members = scan_args::ScanItems::default();
     let mut digits = itoa::Buffer::new();
-    let next = set.stored().scan(cursor, options.count, |member| {
+    let next = set.scan(cursor, options.count, |member| {
         let bytes = member.bytes(&mut digits);
-        if options.matches(bytes) && set.shows(member) {
+        if options.matches(bytes) {
             members.push(bytes);
         }
     });

@@ -42,7 +42,7 @@ pub(super) const WRITE: CommandSpec = CommandSpec {
     ..READ
 };
 
-/// The first TTL converts a compact set to a table, which is several times larger.
+/// The first TTL converts an intset to an encoding that can be several times larger.
 const EXPIRE: CommandSpec =
     CommandSpec { arity: Arity::AtLeast(6), flags: WRITE.flags.union(Flags::DENYOOM), ..WRITE };
 

@@ -4,6 +4,7 @@
 //! Any worker can access any shard, but its background maintenance is assigned to one: shard `s` is
 //! a *home shard* of worker `s % worker_count`.
 
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use tsubame_cluster::SlotSet;
@@ -78,7 +79,7 @@ impl Executor {
                 || self.may_write(BackgroundWriter::FeedDelivery))
     }
 
-    /// Leaves the batch.
+    /// Gives each home shard that is due one step in turn. Leaves the batch.
     fn sweep_home_shards(&mut self, cold: &mut ColdExpiries) {
         let server = self.server.clone();
         let budget_us = expire_budget_us(&server.config);
@@ -87,44 +88,45 @@ impl Executor {
         let (shards, worker_count) = (server.engine.store.shards.count(), server.worker_count());
         let home_shard_count = (shards - self.worker_id).div_ceil(worker_count);
         let mut cycle = ExpireCycleStats::default();
-        for _ in 0..home_shard_count {
-            // Resume where the previous cycle ran out of time, so that every shard is visited.
-            let home = self.worker.cron.expire_cursor % home_shard_count;
-            let shard = self.worker_id + home * worker_count;
-            let mut finished = server.engine.store.min_expiry(shard) > self.now_ms;
-            if finished {
+        let (store, first) = (&server.engine.store, self.worker.cron.expire_cursor);
+        let mut due = VecDeque::new();
+        for home in (first..home_shard_count).chain(0..first) {
+            if store.min_expiry(self.worker_id + home * worker_count) <= self.now_ms {
+                due.push_back(home);
+            } else {
                 cycle.examined += self.worker.cron.volatile.get(home).copied().unwrap_or_default();
             }
-            while !finished && self.is_in_batch() {
-                // Skip a busy shard. The commands that use it expire keys lazily. Like other writers,
-                // expiry waits for a change feed that is behind.
-                if server.engine.store.outboxes.has_backpressure()
-                    || !server.engine.store.shards.try_lock(&mut self.held, shard)
-                {
-                    break;
-                }
-                let swept = self.keyspace(0).active_expire_step(shard, cold);
-                // Report before releasing the latch, so that a client that finds the keys gone also
-                // finds the latency event.
-                self.report_expire_latency(&mut unreported_since);
-                self.commit();
-                finished = swept.finished;
-                cycle.expired += swept.expired;
-                cycle.examined += swept.expired;
-                if finished {
-                    cycle.examined += swept.remaining;
-                    self.worker.cron.volatile.resize(home_shard_count, VolatileCounts::default());
-                    self.worker.cron.volatile[home] = swept.remaining;
-                }
-                let is_time_up = self.micros(self.ticks().wrapping_sub(start)) > budget_us;
-                if is_time_up || cold.is_full() {
-                    self.stats.expire_time_cap_reached.add(is_time_up.into());
-                    cycle.record(&self.stats);
-                    return self.finish_expire_cycle(start, unreported_since);
-                }
+        }
+        // Like other writers, expiry waits for a change feed that is behind.
+        while self.is_in_batch()
+            && let Some(home) = due.pop_front()
+            && !store.outboxes.has_backpressure()
+        {
+            // Skip a busy shard. The commands that use it expire keys lazily.
+            let shard = self.worker_id + home * worker_count;
+            if !store.shards.try_lock(&mut self.held, shard) {
+                continue;
             }
-            self.worker.cron.expire_cursor =
-                (self.worker.cron.expire_cursor + 1) % home_shard_count;
+            let swept = self.keyspace(0).active_expire_step(shard, cold);
+            // Report before releasing the latch, so that a client that finds the keys gone also
+            // finds the latency event.
+            self.report_expire_latency(&mut unreported_since);
+            self.commit();
+            self.worker.cron.expire_cursor = (home + 1) % home_shard_count;
+            cycle.expired += swept.expired;
+            cycle.examined += swept.expired;
+            if swept.finished {
+                cycle.examined += swept.remaining;
+                self.worker.cron.volatile.resize(home_shard_count, VolatileCounts::default());
+                self.worker.cron.volatile[home] = swept.remaining;
+            } else {
+                due.push_back(home);
+            }
+            let is_time_up = self.micros(self.ticks().wrapping_sub(start)) > budget_us;
+            if is_time_up || cold.is_full() {
+                self.stats.expire_time_cap_reached.add(is_time_up.into());
+                break;
+            }
         }
         cycle.record(&self.stats);
         self.finish_expire_cycle(start, unreported_since);

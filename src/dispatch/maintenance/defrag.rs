@@ -83,8 +83,8 @@ impl Executor {
         }
     }
 
-    /// Runs one step in the first remaining shard that is not busy. Returns `false` if there is
-    /// none.
+    /// Runs one step in the next remaining shard that is not busy. Returns `false` if there is
+    /// none. The shards take turns.
     fn run_defrag_step(&mut self, part: &mut WorkerPass, defrag: &mut Defrag) -> bool {
         let shards = &self.server.engine.store.shards;
         for _ in 0..part.shards.len() {
@@ -95,6 +95,8 @@ impl Executor {
             }
             if position.step(shards.data_mut(&mut self.held, *shard), defrag, &self.stats) {
                 part.shards.pop_front();
+            } else {
+                part.shards.rotate_left(1);
             }
             self.release();
             return true;

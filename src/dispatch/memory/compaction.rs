@@ -2,6 +2,7 @@
 //!
 //! See `docs/internals/compact-entries.md`.
 
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use tsubame_base::sys::temporary::counted_balance;
@@ -30,9 +31,8 @@ const BYTES_PER_VISIT: u64 = 64;
 /// The state of a worker's background sweep.
 #[derive(Debug, Default)]
 pub(in crate::dispatch) struct BackgroundSweep {
-    /// The current home shard of the running pass.
-    shard: Option<usize>,
-    position: SweepPosition,
+    /// The home shards with an unfinished pass. They take turns, one step each.
+    shards: VecDeque<ShardPass>,
     next_pass_ms: u64,
     /// The counters that showed the activity of the server when the last pass started.
     activity: [u64; 6],
@@ -43,6 +43,14 @@ pub(in crate::dispatch) struct BackgroundSweep {
     changes: u64,
     /// Only worker 0 uses this.
     write_only: WriteOnlyDetector,
+}
+
+#[derive(Debug)]
+struct ShardPass {
+    shard: usize,
+    position: SweepPosition,
+    /// Another pass has been requested since this one started.
+    repeats: bool,
 }
 
 /// The state of a worker's urgent sweep, which makes *revolutions* through all shards.
@@ -179,7 +187,7 @@ impl Executor {
         }
         let state = &mut self.worker.cron.sweep;
         let is_due = !(1..=REPEAT_MS).contains(&state.next_pass_ms.saturating_sub(self.now_ms));
-        if state.shard.is_none() && (is_due || compaction.is_forced) {
+        if is_due || compaction.is_forced {
             let activity = [
                 server.total(|worker| worker.dirty.get()),
                 compaction.pending_bytes(),
@@ -191,10 +199,11 @@ impl Executor {
             state.next_pass_ms = self.now_ms + REPEAT_MS;
             let has_changed = std::mem::replace(&mut state.activity, activity) != activity;
             if std::mem::take(&mut state.needs_another_pass) || has_changed {
-                state.shard = Some(self.worker_id);
+                let shard_count = server.engine.store.shards.count();
+                state.start_pass((self.worker_id..shard_count).step_by(server.worker_count()));
             }
         }
-        if state.shard.is_none() {
+        if state.shards.is_empty() {
             return 0;
         }
         let changes = server.total(|worker| worker.dirty.get());
@@ -233,8 +242,9 @@ impl Executor {
         let (server, start) = (self.server.clone(), self.ticks());
         let store = &server.engine.store;
         let mut compressor = store.compaction.compressor(Urgency::Low);
-        while let BackgroundSweep { shard: Some(shard), mut position, visits: 1.., .. } =
-            self.worker.cron.sweep
+        while let Some(&ShardPass { shard, mut position, repeats }) =
+            self.worker.cron.sweep.shards.front()
+            && self.worker.cron.sweep.visits > 0
             && !compressor.is_waiting()
         {
             if self.micros(self.ticks().wrapping_sub(start)) >= TASK_SLICE_US {
@@ -244,6 +254,7 @@ impl Executor {
             let Some(step) =
                 self.run_sweep_step(shard, &mut position, Sweep::Background, &mut compressor)
             else {
+                self.worker.cron.sweep.shards.rotate_left(1);
                 return TaskProgress::Stopped(Stop::Retry);
             };
             store.compaction.count_read_growth((balance - counted_balance()).max(0) as u64);
@@ -251,13 +262,26 @@ impl Executor {
             let earned = step.tried_bytes as u64 / BYTES_PER_VISIT;
             state.visits = (state.visits + earned).saturating_sub(step.visited.max(1) as u64);
             state.needs_another_pass |= step.needs_another_lap;
-            state.position = position;
-            if step.has_ended_shard {
-                let next = shard + server.worker_count();
-                state.shard = (next < store.shards.count()).then_some(next);
+            state.shards.pop_front();
+            if repeats || !step.has_ended_shard {
+                let repeats = repeats && !step.has_ended_shard;
+                state.shards.push_back(ShardPass { shard, position, repeats });
             }
         }
         TaskProgress::Done
+    }
+}
+
+impl BackgroundSweep {
+    /// Requests a pass in each shard. One that is still in a pass does not hold up the others.
+    fn start_pass(&mut self, shards: impl Iterator<Item = usize>) {
+        self.shards.iter_mut().for_each(|pass| pass.repeats = true);
+        let mut running = Vec::from_iter(self.shards.iter().map(|pass| pass.shard));
+        running.sort_unstable();
+        for shard in shards.filter(|shard| running.binary_search(shard).is_err()) {
+            let position = SweepPosition::default();
+            self.shards.push_back(ShardPass { shard, position, repeats: false });
+        }
     }
 }
 

@@ -28,8 +28,10 @@ pub(in crate::dispatch) struct QuotaState {
     is_counting: bool,
     /// This pass, and the one before it, has found keys that are not counted yet.
     has_uncounted: [bool; 2],
-    /// The first database whose quota has not been enforced in this tick.
+    /// The database whose quota has the next turn.
     next_quota: u16,
+    /// Not all quotas have been enforced in this tick.
+    has_due_quotas: bool,
     is_behind: bool,
 }
 
@@ -137,24 +139,29 @@ impl Executor {
             return 0;
         }
         state.position.get_or_insert((self.worker_id, 0));
-        state.next_quota = 0;
+        state.has_due_quotas = true;
         let is_urgent = std::mem::take(&mut state.is_behind) || state.has_uncounted.contains(&true);
         if is_urgent { BACKGROUND_PERCENT } else { STEADY_PERCENT }
     }
 
     pub(in crate::dispatch) fn run_quota_slice(&mut self) -> TaskProgress {
         let progress = self.count_memory();
+        if !self.worker.cron.quotas.has_due_quotas {
+            return progress;
+        }
         let (limits, worker_count) =
             (self.server.config.database_limits.all(), self.server.worker_count());
-        for (&db, _) in limits.range(self.worker.cron.quotas.next_quota..) {
+        let next = self.worker.cron.quotas.next_quota;
+        for (&db, _) in limits.range(next..).chain(limits.range(..next)) {
             if usize::from(db) % worker_count == self.worker_id
                 && self.free_for_quota(db).is_behind()
             {
-                self.worker.cron.quotas.is_behind = true;
+                let state = &mut self.worker.cron.quotas;
+                (state.is_behind, state.next_quota) = (true, db.wrapping_add(1));
                 return TaskProgress::More;
             }
-            self.worker.cron.quotas.next_quota = db.saturating_add(1);
         }
+        self.worker.cron.quotas.has_due_quotas = false;
         progress
     }
 

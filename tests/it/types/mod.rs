@@ -1,6 +1,7 @@
 //! Behavior of the data types that a transcript cannot express.
 
 mod arrays;
+mod element_ttl;
 mod json;
 mod list_compression;
 mod probabilistic;

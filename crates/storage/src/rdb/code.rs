@@ -75,7 +75,7 @@ impl Format {
     /// [refused](super::Unsupported), and a stream loses its idempotent producers.
     pub fn represents(self, value: ValueRef<'_>) -> bool {
         match value {
-            ValueRef::Obj(Obj::Hash(hash)) => self >= Self::Redis12 || hash.volatile_len() == 0,
+            ValueRef::Obj(Obj::Hash(hash)) => self >= Self::Redis12 || !hash.is_volatile(),
             ValueRef::Obj(Obj::Set(set)) => self.has_member_ttls() || !set.is_volatile(),
             ValueRef::Obj(Obj::Stream(it)) => self.is_complete() || it.producers().is_none(),
             _ => true,

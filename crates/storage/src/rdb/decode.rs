@@ -75,11 +75,12 @@ pub(super) fn decode_entry(
         RdbType::SetListpack => Obj::Set(decode_listpack_set(&reader.string()?, &limits.set)?),
         RdbType::SetTtls | RdbType::SetListpackTtls => {
             let mut set = decode_volatile_set(kind, reader, &limits.set)?;
-            let sweep =
-                set.sweep_expired(expiry_cutoff_ms.saturating_sub(1), usize::MAX, 0, |_| {});
-            if set.is_empty() && sweep.removed > 0 {
+            let had_members = !set.is_empty();
+            set.remove_expired(expiry_cutoff_ms.saturating_sub(1), usize::MAX, |_| {});
+            if set.is_empty() && had_members {
                 return Ok(Decoded::Expired);
             }
+            set.try_pack(&limits.set);
             Obj::Set(set)
         }
         RdbType::ZsetText | RdbType::Zset => Obj::Zset(decode_zset(kind, reader, limits.zset)?),
@@ -114,6 +115,7 @@ pub(super) fn decode_entry(
             if fields.hash.is_empty() && fields.has_expired {
                 return Ok(Decoded::Expired);
             }
+            fields.hash.try_pack(&limits.hash);
             Obj::Hash(fields.hash)
         }
         RdbType::HashTemplateListpack
@@ -434,7 +436,7 @@ impl<'a> HashBuilder<'a> {
             return self.read_listpack(&decode_listpack(&reader.string()?)?);
         }
         let count = reader.length()?;
-        // A hash with field expiry times never uses the listpack encoding.
+        // A hash with field expiry times is built as a table, and packed at the end.
         let expected = match kind {
             RdbType::Hash => usize::try_from(count).unwrap_or(usize::MAX),
             _ => usize::MAX,
@@ -486,6 +488,9 @@ impl<'a> HashBuilder<'a> {
         if expires_at_ms.is_some_and(|at| at < self.expiry_cutoff_ms) {
             self.has_expired = true;
             return Ok(());
+        }
+        if expires_at_ms.is_some() {
+            self.hash.convert_for_size_hint(usize::MAX, 0, self.limits);
         }
         let ttl = expires_at_ms.map_or(Ttl::Clear, Ttl::At);
         // No field has expired at time 0, so duplicates are always detected.

@@ -222,7 +222,7 @@ impl Encoder {
             Set::Listpack(pack) if self.format != Format::Redis10 => {
                 (RdbType::SetListpack, self.listpack(out, pack.as_bytes()))
             }
-            Set::Listpack(_) | Set::Table(_) => {
+            Set::Listpack(_) | Set::Expiring(_) | Set::Table(_) => {
                 write_length(out, set.len() as u64);
                 set.iter().for_each(|member| self.element(out, member));
                 (RdbType::Set, false)
@@ -232,7 +232,7 @@ impl Encoder {
 
     fn volatile_set(&self, out: &mut Vec<u8>, set: &Set) -> Result<RdbType, Unsupported> {
         let kind = self.set_type(set)?;
-        let min_expiry_ms = set.entries().filter_map(|(_, at)| at).min().unwrap_or(0);
+        let min_expiry_ms = set.min_expiry_ms().unwrap_or(0);
         out.extend_from_slice(&min_expiry_ms.to_le_bytes());
         write_length(out, set.len() as u64);
         for (member, expires_at_ms) in set.entries() {
@@ -270,10 +270,7 @@ impl Encoder {
             return Ok((RdbType::HashListpack, self.listpack(out, pack.as_bytes())));
         }
         let kind = self.hash_type(hash)?;
-        let expiry_times = hash.iter_all().filter_map(|(_, _, expires_at_ms)| expires_at_ms);
-        let min_expiry_ms =
-            if kind == RdbType::HashTtls { expiry_times.min().unwrap_or(0) } else { 0 };
-        let min_expiry_ms = min_expiry_ms.min(REDIS_FIELD_EXPIRY_MAX);
+        let min_expiry_ms = hash.min_expiry_ms().unwrap_or(0).min(REDIS_FIELD_EXPIRY_MAX);
         self.hash_header(out, kind, hash, min_expiry_ms);
         for (name, value, expires_at_ms) in hash.iter_all() {
             self.field(out, (kind, min_expiry_ms), name, value, expires_at_ms);
@@ -283,7 +280,7 @@ impl Encoder {
 
     pub(super) fn hash_type(&self, hash: &Hash) -> Result<RdbType, Unsupported> {
         Ok(match self.format {
-            _ if hash.volatile_len() == 0 => RdbType::Hash,
+            _ if !hash.is_volatile() => RdbType::Hash,
             Format::Valkey80 | Format::Valkey80Plain => RdbType::HashExpiry,
             Format::Redis12 | Format::Redis14 | Format::Redis17 => RdbType::HashTtls,
             Format::Redis11 | Format::Redis10 => return Err(Unsupported::FieldTtls),

@@ -60,7 +60,7 @@ pub fn dump_portable(encoder: &Encoder, value: ValueRef<'_>) -> Vec<u8> {
         ValueRef::Obj(Obj::Set(set)) if set.is_volatile() => {
             return dump(&Encoder { format: Format::Redis17, ..*encoder }, value).expect(SUPPORTED);
         }
-        ValueRef::Obj(Obj::Hash(hash)) if hash.volatile_len() > 0 => {
+        ValueRef::Obj(Obj::Hash(hash)) if hash.is_volatile() => {
             out.push(RdbType::Hash.code());
             encoder.hash_header(&mut out, RdbType::Hash, hash, 0);
             for (name, value, _) in hash.iter_all() {

@@ -29,6 +29,11 @@ impl<'a> Iter<'a> {
     pub fn offset(&self) -> usize {
         self.front
     }
+
+    /// Returns the position of the entry that `next_back` has returned last.
+    pub(crate) fn back_offset(&self) -> usize {
+        self.back
+    }
 }
 
 impl<'a> Iterator for Iter<'a> {

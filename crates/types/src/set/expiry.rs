@@ -1,29 +1,25 @@
 //! The expiry times of set members.
 
-use std::collections::HashSet;
 use std::iter::from_fn;
 
 use rand::RngCore;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, index};
 
-use super::{Iter, Set, SetLimits, UndoRecord};
-use crate::blob::Member;
-use crate::hash::is_live;
+use super::{Iter, Set, SetLimits, fits_listpack};
+use crate::elements::{Ttl, is_live, repeat_draws};
 use crate::listpack::Value;
-use crate::table::{SweepProgress, hash_bytes};
+use crate::table::hash_bytes;
 
 /// The latest expiry time of a member, in Unix milliseconds. Redis has this limit for hash fields.
 pub const EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
 
-/// After this many random members in a row have expired, the others are collected instead.
-const RANDOM_ATTEMPTS: usize = 32;
-
 impl Set {
-    /// Returns a lower bound for the expiry times of the members, or `None` if no member expires.
+    /// Returns the earliest expiry time of a member, or `None` if no member expires.
     #[inline]
     pub fn min_expiry_ms(&self) -> Option<u64> {
         match self {
-            Self::Table(it) if it.totals.volatile_count() > 0 => it.table.min_expiry_ms(),
+            Self::Expiring(pack) => pack.min_expiry_ms(),
+            Self::Table(members) => members.min_expiry_ms(),
             _ => None,
         }
     }
@@ -34,22 +30,33 @@ impl Set {
         self.min_expiry_ms().is_some()
     }
 
-    /// Returns `false` if no member has expired at `now_ms`.
+    /// Returns the number of stored members that have expired at `now_ms`.
     #[inline]
-    pub fn may_have_expired(&self, now_ms: u64) -> bool {
+    pub fn expired_len(&self, now_ms: u64) -> usize {
+        match self {
+            Self::Expiring(pack) => pack.expired_len(now_ms),
+            Self::Table(members) => members.expired_len(now_ms),
+            _ => 0,
+        }
+    }
+
+    /// Returns `true` if a stored member has expired at `now_ms`.
+    #[inline]
+    pub fn has_expired(&self, now_ms: u64) -> bool {
         !is_live(self.min_expiry_ms(), now_ms)
     }
 
     /// Returns the members that have not expired at `now_ms`.
     #[inline]
     pub fn live(&self, now_ms: u64) -> LiveSet<'_> {
-        LiveSet { set: self, cutoff_ms: if self.may_have_expired(now_ms) { now_ms } else { 0 } }
+        LiveSet { set: self, cutoff_ms: if self.has_expired(now_ms) { now_ms } else { 0 } }
     }
 
     /// Returns the expiry time of a member, or `None` if the member does not exist.
     pub fn expiry(&self, member: &[u8]) -> Option<Option<u64>> {
         match self {
-            Self::Table(it) => Some(it.table.find(hash_bytes(member), member)?.expires_at_ms()),
+            Self::Expiring(pack) => pack.get(member).map(|(.., expiry)| expiry),
+            Self::Table(it) => Some(it.find(hash_bytes(member), member)?.expires_at_ms()),
             _ => self.contains(member).then_some(None),
         }
     }
@@ -57,17 +64,36 @@ impl Set {
     /// Sets or clears the expiry time of a member, which is added if necessary.
     pub fn put(&mut self, member: &[u8], expiry: Option<u64>, limits: &SetLimits) {
         debug_assert!(expiry.is_none_or(|at| (1..=EXPIRY_MS_MAX).contains(&at)));
-        if expiry.is_none() && !self.is_volatile() {
-            self.add(member, limits);
-            return;
+        if matches!(self, Self::Intset(_) | Self::Listpack(_)) {
+            if expiry.is_none() {
+                self.add(member, limits);
+                return;
+            } else if self.len() <= limits.listpack_entries {
+                self.convert_to_pack();
+            }
         }
-        let (members, new) = (self.convert_to_table(), Member::with_expiry(member, expiry));
-        members.totals.add(&new);
-        if let Some(old) = members.table.replace(hash_bytes(member), new) {
-            members.totals.remove(&old);
-            members.undo_log.record(|| UndoRecord::Removed(old));
+        let ttl = expiry.map_or(Ttl::Clear, Ttl::At);
+        if let Self::Expiring(pack) = self
+            && (fits_listpack(pack.len(), pack.as_listpack().bytes(), member.len(), limits)
+                || pack.get(member).is_some())
+        {
+            pack.set(member, &[], ttl, 0);
+        } else {
+            self.convert_to_table().set(member, &[], ttl, 0);
         }
-        members.undo_log.record(|| UndoRecord::Added(Member::new(member)));
+    }
+
+    /// See [`Hash::try_pack`](crate::hash::Hash::try_pack).
+    pub fn try_pack(&mut self, limits: &SetLimits) {
+        if matches!(self, Self::Table(members) if members.should_pack(limits.listpack_entries))
+            && self.iter().all(|member| member.len() <= limits.listpack_value)
+        {
+            self.convert_to_pack();
+        }
+    }
+
+    fn convert_to_pack(&mut self) {
+        *self = Self::Expiring(self.entries().map(|(it, at)| (it, Value::Str(&[]), at)).collect());
     }
 
     /// Returns the members with their expiry times.
@@ -76,27 +102,27 @@ impl Set {
         from_fn(move || members.next_entry())
     }
 
-    /// Removes the members that have expired at `now_ms`. See
-    /// [`Table::sweep_expired`](crate::table::Table::sweep_expired).
-    pub fn sweep_expired(
-        &mut self,
-        now_ms: u64,
-        budget: usize,
-        cursor: u64,
-        mut expired: impl FnMut(&[u8]),
-    ) -> SweepProgress {
-        let Self::Table(members) = self else { return SweepProgress::default() };
-        members.table.sweep_expired(now_ms, budget, cursor, |member| {
-            expired(member.bytes());
-            members.totals.remove(&member);
-            members.undo_log.record(|| UndoRecord::Removed(member));
-        })
+    /// Removes up to `limit` members that have expired at `now_ms`, the earliest first, and passes
+    /// them to `visit`.
+    pub fn remove_expired(&mut self, now_ms: u64, limit: usize, mut visit: impl FnMut(&[u8])) {
+        match self {
+            Self::Expiring(pack) => pack.remove_expired(now_ms, limit, |(member, ..)| {
+                visit(member.bytes(&mut itoa::Buffer::new()));
+            }),
+            Self::Table(members) => {
+                from_fn(|| members.pop_expired(now_ms))
+                    .take(limit)
+                    .for_each(|it| visit(it.bytes()));
+            }
+            _ => {}
+        }
     }
 }
 
 impl<'a> Iter<'a> {
     fn next_entry(&mut self) -> Option<(Value<'a>, Option<u64>)> {
         match self {
+            Self::Expiring(items) => items.next().map(|(member, _, expiry)| (member, expiry)),
             Self::Table(it) => it.next().map(|it| (Value::Str(it.key()), it.expires_at_ms())),
             _ => self.next().map(|member| (member, None)),
         }
@@ -124,10 +150,10 @@ impl<'a> LiveSet<'a> {
         self.set.len()
     }
 
-    /// Returns the number of members. Iterates only if a member may have expired.
+    /// Returns the number of members.
     #[inline]
     pub fn count(self) -> usize {
-        if self.cutoff_ms == 0 { self.set.len() } else { self.iter().count() }
+        self.set.len() - if self.cutoff_ms == 0 { 0 } else { self.set.expired_len(self.cutoff_ms) }
     }
 
     /// See [`Set::expiry`].
@@ -143,13 +169,10 @@ impl<'a> LiveSet<'a> {
     /// See [`Set::contains_value`].
     #[inline]
     pub fn contains_value(self, member: Value<'_>) -> bool {
-        if self.cutoff_ms == 0 { self.set.contains_value(member) } else { self.shows(member) }
-    }
-
-    /// Returns `true` if a member of the stored set has not expired.
-    #[inline]
-    pub fn shows(self, member: Value<'_>) -> bool {
-        self.cutoff_ms == 0 || self.expiry(member.bytes(&mut itoa::Buffer::new())).is_some()
+        match self.cutoff_ms {
+            0 => self.set.contains_value(member),
+            _ => self.contains(member.bytes(&mut itoa::Buffer::new())),
+        }
     }
 
     #[inline]
@@ -166,39 +189,46 @@ impl<'a> LiveSet<'a> {
         self.set.entries().filter(move |(_, expiry)| is_live(*expiry, self.cutoff_ms))
     }
 
-    /// Estimates the members that a random draw visits: all of them if most have expired.
+    /// Calls `visit` with up to about `count` members and returns the next cursor. A scan starts
+    /// with cursor 0 and is complete when 0 is returned. A member that is present throughout is
+    /// visited at least once.
+    pub fn scan(self, cursor: u64, count: usize, mut visit: impl FnMut(Value<'_>)) -> u64 {
+        let Set::Table(members) = self.set else {
+            // A compact set is visited in one call, so it cannot change during the scan.
+            self.iter().for_each(visit);
+            return 0;
+        };
+        members.scan(cursor, count, self.cutoff_ms, |member| visit(Value::Str(member.bytes())))
+    }
+
+    /// See [`ElementTable::draw_cost`](crate::elements::ElementTable::draw_cost).
     #[inline]
-    pub fn draw_cost(self, rng: &mut impl RngCore) -> usize {
-        let mut probes = (0..RANDOM_ATTEMPTS / 2).filter_map(|_| self.set.random(rng));
-        if self.cutoff_ms == 0 || probes.any(|it| self.shows(it)) { 0 } else { self.len_max() }
+    pub fn draw_cost(self) -> usize {
+        if let Set::Table(members) = self.set { members.draw_cost(self.cutoff_ms) } else { 0 }
     }
 
     /// Returns uniformly random members with repetition. The iterator is endless or empty.
     #[inline]
     pub fn random_members(self, rng: &mut impl RngCore) -> impl Iterator<Item = Value<'a>> {
-        let mut all: Option<Vec<_>> = None;
-        from_fn(move || {
-            let attempts = if all.is_none() { RANDOM_ATTEMPTS } else { 0 };
-            let found =
-                (0..attempts).find_map(|_| self.set.random(rng).filter(|it| self.shows(*it)));
-            found.or_else(|| all.get_or_insert_with(|| self.iter().collect()).choose(rng).copied())
-        })
+        let is_packed = matches!(self.set, Set::Listpack(_) | Set::Expiring(_));
+        let list = move || is_packed.then(|| self.iter().collect());
+        repeat_draws(rng, move |rng| self.set.random(self.cutoff_ms, rng), list)
     }
 
-    /// See [`Set::sample`].
+    /// Returns a uniformly random sample of `count` distinct members, or all of them if there are
+    /// fewer.
     pub fn sample(self, count: usize, rng: &mut impl RngCore) -> Vec<Value<'a>> {
-        if self.cutoff_ms == 0 {
-            return self.set.sample(count, rng);
-        }
-        if count <= self.len_max() / 3 {
-            // The draws are limited, because fewer than `count` members may be left.
-            let (draws, mut seen) = (2 * count + RANDOM_ATTEMPTS, HashSet::new());
-            let members = self.random_members(rng).take(draws).filter(|it| seen.insert(*it));
-            let sample: Vec<_> = members.take(count).collect();
-            if sample.len() == count {
-                return sample;
+        match self.set {
+            Set::Table(members) => {
+                members.sample(count, self.cutoff_ms, rng).map(|it| Value::Str(it.key())).collect()
             }
+            _ if count >= self.len_max() => self.iter().collect(),
+            _ if count == 1 => self.set.random(self.cutoff_ms, rng).into_iter().collect(),
+            Set::Intset(ints) => {
+                let indexes = index::sample(rng, ints.len(), count).into_iter();
+                indexes.filter_map(|at| ints.get(at).map(Value::Int)).collect()
+            }
+            _ => self.iter().collect::<Vec<_>>().choose_multiple(rng, count).copied().collect(),
         }
-        self.iter().collect::<Vec<_>>().choose_multiple(rng, count).copied().collect()
     }
 }

@@ -136,7 +136,7 @@ fn hash_snapshot_is_point_in_time() {
             0..5 => _ = hash.set(&name(rng), b"new", Ttl::Clear, &limits, 0),
             5..8 => _ = hash.remove(&name(rng), 0),
             8 => _ = hash.set_expiry(&name(rng), Some(9000), 0),
-            _ => _ = hash.sweep_expired(5000 + rng.random_range(0..20), 50, 0, drop),
+            _ => _ = hash.remove_expired(5000 + rng.random_range(0..20), 50),
         }
     });
 }
@@ -157,7 +157,7 @@ fn set_snapshot_is_point_in_time() {
         match rng.random_range(0..5) {
             0 => _ = set.add(&name(rng), &limits),
             1 => set.put(&name(rng), Some(rng.random_range(1..100)), &limits),
-            2 => _ = set.sweep_expired(rng.random_range(1..20), 10, 0, |_| {}),
+            2 => set.remove_expired(rng.random_range(1..20), 10, |_| {}),
             _ => _ = set.remove(&name(rng)),
         }
     });

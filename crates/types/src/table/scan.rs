@@ -67,6 +67,18 @@ impl<P: Pointer> Table<P> {
         segment.end_of_home(hash, home).map_or(0, |end| end >> CURSOR_SHIFT)
     }
 
+    /// Returns the entries that [`Table::scan`] visits for this cursor.
+    pub(crate) fn entries_at(&self, cursor: u64) -> SmallVec<[Ref<'_, P>; 2 * SLOTS]> {
+        let (hash, mut found) = (cursor << CURSOR_SHIFT, SmallVec::new());
+        if let Some(segment) = self.segment(hash) {
+            self.for_each_in_home(segment, segment.home_of(hash), |entry| {
+                P::prefetch(entry.raw());
+                found.push(entry);
+            });
+        }
+        found
+    }
+
     /// Prefetches the entries of a home bucket of this table, and of the next one.
     #[inline]
     fn prefetch_home(&self, segment: Segment, home: usize) {

@@ -34,8 +34,9 @@ impl DbIndexes {
 
     /// Returns about the memory that the indexes need for an entry, in bytes.
     pub(crate) fn bytes_for(entry: &Entry) -> usize {
-        // The name, its expiry time and their lengths.
-        let for_fields = |_| TABLE_BYTES_PER_KEY + allocation_bytes(entry.key_bytes().len() + 10);
+        // The name with its length and its time, and an item in the order of those times.
+        let for_fields =
+            |_| TABLE_BYTES_PER_KEY + allocation_bytes(entry.key_bytes().len() + 10) + 15;
         entry.min_field_expiry_ms().map_or(0, for_fields) + LabelIndex::bytes_for(entry)
     }
 

@@ -1,7 +1,7 @@
 //! Active expiry: each worker deletes the expired keys of the shards assigned to it, in small
 //! steps.
 //!
-//! There is no index of expiry times. The store keeps a lower bound of the expiry times for each
+//! Keys have no index of expiry times. The store keeps a lower bound of the expiry times for each
 //! shard, and each table keeps one for each segment (a group of buckets). A sweep skips the shards
 //! and segments in which nothing is due.
 use tsubame_config::KeyEvent;
@@ -38,14 +38,17 @@ impl ExpiryPolicy {
 /// Number of entries that one step examines.
 const STEP_ENTRIES: usize = 400;
 
+/// The longest time for which a finished sweep of keys waits for that of fields.
+const KEYS_WAIT_MS: u64 = 500;
+
 /// The position of active expiry in a shard.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ExpireCursor {
     keys: KeyCursor,
-    /// The sweep of keys waits for that of fields. A key that it puts back makes its fields due
-    /// again, so the two would otherwise never end together.
-    have_keys_ended: bool,
-    /// The first database that may have expired hash fields.
+    /// When the sweep of keys ended, while it waits for that of fields. A key that it puts back
+    /// makes its fields due again, so the two would otherwise never end together.
+    keys_ended_ms: u64,
+    /// The database whose hash fields have the next turn.
     pub(crate) fields_db: u16,
 }
 
@@ -86,11 +89,13 @@ impl Keyspace<'_> {
     /// Keys whose values must be read first stay, and are added to `cold` while that has room.
     pub fn active_expire_step(&mut self, shard: usize, cold: &mut ColdExpiries) -> SweepResult {
         let hashes = self.sweep_fields_step(shard);
-        let (ended, keys) = match self.shard(shard).expire_cursor.have_keys_ended {
-            true => (true, 0),
-            false => self.sweep_keys_step(shard, cold),
+        let (now_ms, ended_ms) = (self.now_ms, self.shard(shard).expire_cursor.keys_ended_ms);
+        let (ended_ms, (ended, keys)) = match now_ms.abs_diff(ended_ms) < KEYS_WAIT_MS {
+            true => (ended_ms, (true, 0)),
+            false => (now_ms, self.sweep_keys_step(shard, cold)),
         };
-        self.shard_mut(shard).expire_cursor.have_keys_ended = ended && hashes > 0;
+        self.shard_mut(shard).expire_cursor.keys_ended_ms =
+            if ended && hashes > 0 { ended_ms } else { 0 };
         let mut result = SweepResult {
             finished: ended && hashes == 0,
             expired: VolatileCounts { keys, hashes },

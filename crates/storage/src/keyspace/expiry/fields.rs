@@ -3,16 +3,18 @@
 //!
 //! Each [`Db`] has an index of the hashes with expiring fields. It maps each key to a lower bound
 //! of the expiry times of its fields. Setting a field TTL or inserting such a hash updates the
-//! index. The index is only a hint: a stale entry is corrected when it becomes due.
+//! index. The index is only a hint: a stale entry is corrected when it becomes due. See
+//! `docs/internals/element-ttls.md`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tsubame_base::sys::defrag::Defrag;
+use tsubame_base::sys::defrag::{Cursor, Defrag};
 use tsubame_config::KeyEvent;
-use tsubame_types::blob::Field;
+use tsubame_types::blob::Member;
+use tsubame_types::elements::{ElementTable, Ttl};
 use tsubame_types::hash::Hash;
 use tsubame_types::set::Set;
-use tsubame_types::table::{DefragCursor, Table, hash_bytes};
+use tsubame_types::table::hash_bytes;
 
 use crate::feed::ExpiryTurn;
 use crate::key::Key;
@@ -22,7 +24,7 @@ use crate::keyspace::view::Keyspace;
 use crate::object::entry::{Entry, into_obj_mut, into_typed_mut};
 use crate::object::obj::{Obj, ObjType};
 
-/// Limits for one step: the hashes examined, and the fields examined per hash.
+/// Limits for one step: the hashes examined, and the fields deleted.
 const STEP_HASHES: usize = 20;
 const STEP_FIELDS: usize = 400;
 
@@ -49,24 +51,22 @@ fn note_member_ttl() {
     }
 }
 
-/// The index. Each key is stored as a [`Field`] with an expiry time and an empty value.
+/// The index. Its members are the keys. It is `None` while it is empty.
 #[derive(Default)]
-pub(crate) struct FieldExpiryIndex(Table<Field>);
+pub(crate) struct FieldExpiryIndex(Option<Box<ElementTable<Member>>>);
 
 impl FieldExpiryIndex {
     /// Lowers the recorded bound for `key` to `at`, adding the key if necessary.
     fn record(&mut self, key: &Key<'_>, at: u64) {
-        if let Some(mut indexed) = self.0.find_mut(key.hash, key.bytes) {
-            if indexed.expires_at_ms().is_none_or(|before| at < before) {
-                indexed.set_expiry(Some(at));
-                indexed.record_expiry(at);
-            }
-            return;
-        }
         if !may_have_field_ttls() {
             HAS_BEEN_USED.store(true, Ordering::Relaxed);
         }
-        self.0.insert_unique(key.hash, Field::new(key.bytes, b"", Some(at)));
+        let keys = self.0.get_or_insert_default();
+        match keys.find(key.hash, key.bytes).and_then(|indexed| indexed.expires_at_ms()) {
+            None => keys.insert(key.hash, Member::with_expiry(key.bytes, Some(at))),
+            Some(before) if at < before => _ = keys.set(key.bytes, &[], Ttl::At(at), 0),
+            Some(_) => {}
+        }
     }
 
     /// Indexes a new entry if it is a hash with expiring fields. Returns a lower bound of their
@@ -82,56 +82,50 @@ impl FieldExpiryIndex {
     }
 
     /// Removes a hash that has no expiring fields left.
-    fn remove(&mut self, key: &Key<'_>) {
-        self.0.remove(key.hash, key.bytes);
+    fn remove(&mut self, hash: u64, key: &[u8]) {
+        self.0.take_if(|keys| keys.remove(hash, key) && keys.is_empty());
     }
 
     /// Updates the index for a removed entry.
     #[inline]
     pub(crate) fn on_remove(&mut self, entry: &Entry) {
         if entry.min_field_expiry_ms().is_some() {
-            self.0.remove(hash_bytes(entry.key_bytes()), entry.key_bytes());
+            self.remove(hash_bytes(entry.key_bytes()), entry.key_bytes());
         }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.0.as_ref().map_or(0, |keys| keys.len())
     }
 
     pub(crate) fn min_expiry(&self) -> Option<u64> {
-        self.0.min_expiry_ms()
+        self.0.as_ref()?.min_expiry_ms()
     }
 
-    /// See [`Table::defragment`].
-    pub(crate) fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut DefragCursor) -> bool {
-        self.0.defragment(defrag, cursor, Field::defragment)
+    /// See [`ElementTable::defragment`].
+    pub(crate) fn defragment(&mut self, defrag: &mut Defrag, cursor: &mut Cursor) -> bool {
+        self.0.as_mut().is_none_or(|keys| keys.defragment(defrag, cursor))
     }
 
-    /// Removes and returns some of the keys that are due.
-    fn take_due(&mut self, now_ms: u64) -> Vec<Field> {
-        let mut due = Vec::new();
-        self.0.sweep_expired(now_ms, STEP_HASHES, 0, |key| due.push(key));
-        due
+    /// Removes and returns the key that has been due for the longest time.
+    fn pop_due(&mut self, now_ms: u64) -> Option<Member> {
+        let key = self.0.as_mut()?.pop_expired(now_ms);
+        self.0.take_if(|keys| keys.is_empty());
+        key
     }
 }
 
 impl Entry {
     /// Returns `false` if no field or member has expired after `since_ms` and by `now_ms`, not
-    /// counting deleted ones. A large or compact value is judged by its earliest expiry time. If that
-    /// precedes `since_ms`, active expiry is about to change the value, or the time is a stale bound.
+    /// counting deleted ones. A compact value is judged by its earliest expiry time. If that
+    /// precedes `since_ms`, active expiry is about to change the value.
     #[inline]
     pub fn may_have_lost_element(&self, since_ms: u64, now_ms: u64) -> bool {
-        let is_lost = |expiry: Option<u64>| expiry.is_some_and(|at| since_ms < at && at <= now_ms);
-        self.min_field_expiry_ms().is_some_and(|at| at <= now_ms)
-            && match self.obj() {
-                Some(Obj::Hash(hash)) if hash.len() <= STEP_FIELDS => {
-                    hash.iter_all().any(|(.., expiry)| is_lost(expiry))
-                }
-                Some(Obj::Set(set)) if set.len() <= STEP_FIELDS => {
-                    set.entries().any(|(_, expiry)| is_lost(expiry))
-                }
-                _ => is_lost(self.min_field_expiry_ms()),
-            }
+        self.min_field_expiry_ms().filter(|at| *at <= now_ms).is_some_and(|at| match self.obj() {
+            Some(Obj::Hash(hash)) => hash.expired_len(since_ms) < hash.expired_len(now_ms),
+            Some(Obj::Set(set)) => set.expired_len(since_ms) < set.expired_len(now_ms),
+            _ => since_ms < at,
+        })
     }
 }
 
@@ -144,8 +138,8 @@ impl Db {
     /// Returns a key of this type that has an element with a TTL. Unlike the count, this ignores
     /// stale index entries.
     fn find_element_ttl(&self, kind: ObjType) -> Option<Vec<u8>> {
-        self.indexes.field_expiries.0.iter().find_map(|indexed| {
-            let entry = self.find(&Key::new(indexed.name()))?;
+        self.indexes.field_expiries.0.as_ref()?.iter().find_map(|indexed| {
+            let entry = self.find(&Key::new(indexed.bytes()))?;
             let has_ttl = entry.kind() == kind && entry.min_field_expiry_ms().is_some();
             has_ttl.then(|| entry.key_bytes().to_vec())
         })
@@ -176,14 +170,20 @@ impl Keyspace<'_> {
         self.record_field_expiry(key, at);
     }
 
-    /// Returns the length of the set at `key` if some of its members may have expired.
+    /// Returns the number of expired members that the set at `key` still stores.
     #[inline]
-    pub fn len_of_due_set(&self, key: &Key<'_>) -> Option<usize> {
+    pub fn expired_members(&self, key: &Key<'_>) -> usize {
+        self.inspect_volatile_set(key, Set::expired_len).unwrap_or(0)
+    }
+
+    /// Calls `inspect` with the set at `key` and the expiry cutoff, if any set may have TTLs.
+    #[inline]
+    fn inspect_volatile_set<T>(&self, key: &Key<'_>, inspect: fn(&Set, u64) -> T) -> Option<T> {
         if !may_have_member_ttls() {
             return None;
         }
         match self.db_for_key(self.db, key).find(key)?.obj()? {
-            Obj::Set(set) if set.may_have_expired(self.expiry_cutoff_ms()) => Some(set.len()),
+            Obj::Set(set) => Some(inspect(set, self.expiry_cutoff_ms())),
             _ => None,
         }
     }
@@ -203,12 +203,11 @@ impl Keyspace<'_> {
 
     /// Like [`Keyspace::expire_members`], for a write that depends on all members.
     pub fn expire_all_members(&mut self, key: &Key<'_>) {
-        let mut next = self.is_logged().then_some(0);
-        while let Some(cursor) = next.take() {
+        let mut has_more = self.is_logged();
+        while std::mem::take(&mut has_more) {
             self.expire_members_with(key, |set, now_ms, expired| {
-                let sweep =
-                    set.sweep_expired(now_ms, STEP_FIELDS, cursor, |it| expired.push(it.into()));
-                next = (sweep.cursor != 0).then_some(sweep.cursor);
+                set.remove_expired(now_ms, STEP_FIELDS, |it| expired.push(it.into()));
+                has_more = set.has_expired(now_ms);
             });
         }
     }
@@ -219,7 +218,7 @@ impl Keyspace<'_> {
         key: &Key<'_>,
         remove: impl FnOnce(&mut Set, u64, &mut Vec<Box<[u8]>>),
     ) {
-        if self.len_of_due_set(key).is_none() {
+        if self.inspect_volatile_set(key, Set::has_expired) != Some(true) {
             return;
         }
         let (now_ms, mut expired) = (self.now_ms, Vec::new());
@@ -252,12 +251,8 @@ impl Keyspace<'_> {
             return;
         }
         let Some(Ok(hash)) = self.find_live_mut(key).map(into_typed_mut::<Hash>) else { return };
-        let (mut fields, mut next) = (Vec::new(), Some(0));
-        while let Some(cursor) = next {
-            let sweep = hash.sweep_expired(now_ms, STEP_FIELDS, cursor, |it| fields.push(it));
-            next = (sweep.cursor != 0).then_some(sweep.cursor);
-        }
-        let (is_empty, is_volatile) = (hash.is_empty(), hash.volatile_len() > 0);
+        let fields = hash.remove_expired(now_ms, usize::MAX);
+        let (is_empty, is_volatile) = (hash.is_empty(), hash.is_volatile());
         if !is_volatile {
             self.clear_field_expiry(key);
         }
@@ -273,31 +268,33 @@ impl Keyspace<'_> {
     /// Records that the hash at `key` has no expiring fields left.
     pub fn clear_field_expiry(&mut self, key: &Key<'_>) {
         let db = self.db;
-        self.db_for_key_mut(db, key).indexes.field_expiries.remove(key);
+        self.db_for_key_mut(db, key).indexes.field_expiries.remove(key.hash, key.bytes);
     }
 
-    /// Deletes some expired fields in a latched shard. Returns the number of hashes processed, or 0
-    /// if none is due.
+    /// Deletes some expired fields in one database of a latched shard. Returns the number of hashes
+    /// processed, or 0 if none is due.
     pub(crate) fn sweep_fields_step(&mut self, shard: usize) -> usize {
-        let now_ms = self.now_ms;
-        let is_due =
-            |db: &Db| db.indexes.field_expiries.min_expiry().is_some_and(|at| at <= now_ms);
-        loop {
-            let data = self.shard_mut(shard);
-            let next = data.dbs().iter_from(data.expire_cursor.fields_db).find(|db| is_due(db.1));
-            let Some((db, _)) = next else {
-                data.expire_cursor.fields_db = 0;
-                return 0;
-            };
-            let due = data.db_mut(db).indexes.field_expiries.take_due(now_ms);
-            data.expire_cursor.fields_db = db + u16::from(due.is_empty());
-            for key in &due {
-                self.expire_fields(db, &Key::new(key.name()));
-            }
-            if !due.is_empty() {
-                return due.len();
-            }
+        let (now_ms, data) = (self.now_ms, self.shard_mut(shard));
+        let next_due = |first: u16| {
+            let mut dbs = data.dbs().iter_from(first);
+            dbs.find(|(_, db)| {
+                db.indexes.field_expiries.min_expiry().is_some_and(|at| at <= now_ms)
+            })
+        };
+        let Some((db, _)) = next_due(data.expire_cursor.fields_db).or_else(|| next_due(0)) else {
+            return 0;
+        };
+        data.expire_cursor.fields_db = db.wrapping_add(1);
+        let (mut hashes, mut fields) = (0, 0);
+        while hashes < STEP_HASHES
+            && fields < STEP_FIELDS
+            && let Some(name) =
+                self.shard_mut(shard).db_mut(db).indexes.field_expiries.pop_due(now_ms)
+        {
+            hashes += 1;
+            fields += self.expire_fields(db, &Key::new(name.bytes()));
         }
+        hashes
     }
 
     /// Runs the write hook for expired elements that were removed, and propagates their deletion. The
@@ -334,7 +331,9 @@ impl Keyspace<'_> {
         }
     }
 
-    fn expire_fields(&mut self, db: u16, key: &Key<'_>) {
+    /// Deletes some expired fields of a key that has been taken from the index, and indexes it again
+    /// if necessary. Returns how much of [`STEP_FIELDS`] that has used.
+    fn expire_fields(&mut self, db: u16, key: &Key<'_>) -> usize {
         let (now_ms, is_logged) = (self.now_ms, self.effects.log.is_enabled);
         let has_expired = |entry: &Entry| entry.expires_at_ms().is_some_and(|at| at <= now_ms);
         // The source node of an importing slot expires its fields. A feed reports those of an expired
@@ -344,35 +343,35 @@ impl Keyspace<'_> {
                 && self.db_for_key(db, key).find(key).is_some_and(|entry| has_expired(&entry))
         {
             self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + RETRY_MS);
-            return;
+            return 0;
         }
         if self.is_in_other_transaction(key.id()) {
             self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + 1);
-            return;
+            return 0;
         }
         let turn = self.expiry_turn(db, key, &[KeyEvent::Hexpired, KeyEvent::Sexpired], RETRY_MS);
         if turn != ExpiryTurn::Now {
             let at = if turn == ExpiryTurn::Delayed { now_ms + RETRY_MS } else { now_ms };
             self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at);
-            return;
+            return if turn == ExpiryTurn::Delayed { 0 } else { STEP_FIELDS };
         }
         self.before_document_write(db, key, None);
-        let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key) else { return };
+        let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key) else { return 0 };
         if entry.min_field_expiry_ms().is_some() {
             entry.expand();
         }
         let (mut expired, mut fields) = (Vec::new(), Vec::new());
         let (kind, is_empty, earliest) = match into_obj_mut(entry) {
             Some(Obj::Hash(hash)) => {
-                hash.sweep_expired(now_ms, STEP_FIELDS, 0, |field| fields.push(field));
+                fields = hash.remove_expired(now_ms, STEP_FIELDS);
                 expired.extend(fields.iter().map(|field| field.name().into()));
                 (ObjType::Hash, hash.is_empty(), hash.min_expiry_ms())
             }
             Some(Obj::Set(set)) => {
-                set.sweep_expired(now_ms, STEP_FIELDS, 0, |member| expired.push(member.into()));
+                set.remove_expired(now_ms, STEP_FIELDS, |member| expired.push(member.into()));
                 (ObjType::Set, set.is_empty(), set.min_expiry_ms())
             }
-            _ => return,
+            _ => return 0,
         };
         if !expired.is_empty() {
             let mut ks = self.with_db(db);
@@ -383,7 +382,9 @@ impl Keyspace<'_> {
             }
         }
         if let Some(at) = earliest {
-            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at);
+            // A key that is still due goes behind the other keys that are.
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at.max(now_ms));
         }
+        expired.len()
     }
 }

@@ -20,6 +20,7 @@ pub struct ShardDefrag {
     /// The index of expiring hashes follows the last table.
     table: TableId,
     cursor: DefragCursor,
+    index_cursor: Cursor,
     /// The scan has reached the end of the table, but `unfinished` may not be empty.
     is_table_scanned: bool,
     /// Values in the current table that need further steps. The scan continues after them.
@@ -52,7 +53,7 @@ impl ShardDefrag {
                     *self = Self { db: self.db, table: self.table + 1, ..Self::default() };
                     defrag.charge(1);
                 }
-            } else if db.indexes.field_expiries.defragment(defrag, &mut self.cursor) {
+            } else if db.indexes.field_expiries.defragment(defrag, &mut self.index_cursor) {
                 *self = Self { db: self.db + 1, ..Self::default() };
             }
         }

@@ -53,9 +53,9 @@ pub(super) const OBJECT_BYTES: usize = 48;
 const HAS_TEMPLATE: u8 = 1;
 const HAS_DICTIONARY: u8 = 2;
 const HAS_FIELD_EXPIRY: u8 = 4;
-/// The fields of a hash do not all expire at the earliest time.
+/// The fields of a hash do not all expire at the earliest time, or no longer have expiry times.
 pub(super) const HAS_EXPIRY_OFFSETS: u8 = 8;
-/// The hash expands to a table.
+/// The hash expands to a table. Otherwise, either of the two options above selects an `ExpiryPack`.
 pub(super) const IS_TABLE: u8 = 16;
 /// The payload of a hash is uncompressed, and should be compressed.
 pub(super) const IS_COMPRESSIBLE: u8 = 32;

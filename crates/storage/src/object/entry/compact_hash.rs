@@ -7,7 +7,8 @@
 //! ```
 //!
 //! An offset is in milliseconds from the earliest expiry time, or -1 for a field without one. A
-//! listpack keeps its order. A table has none, so its fields are sorted to find their template.
+//! listpack keeps its order. In the other encodings, the order follows from the contents, so their
+//! fields are sorted by name to find their template.
 //!
 //! A large compressed hash also has a *summary*: an uncompressed copy of the payload in which the long
 //! values are empty. Its short fields can then be read without decompressing anything.
@@ -16,7 +17,7 @@ use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-use tsubame_types::hash::{FieldTable, Hash, HashLimits};
+use tsubame_types::hash::{Hash, HashLimits};
 use tsubame_types::listpack::{Builder, Listpack, Needle, Positions, Stripped, Value};
 use tsubame_types::snapshot::IncrementalSnapshot;
 use tsubame_types::table::prefetch_line;
@@ -36,6 +37,8 @@ const TABLE_FIELDS_MAX: usize = 128;
 
 /// About the memory of a table besides its fields, in all and for each field.
 const TABLE_OVERHEAD_BYTES: (usize, usize) = (160, 16);
+/// The same for its index of expiry times.
+const INDEX_OVERHEAD_BYTES: (usize, usize) = (80, 16);
 
 /// A hash with a longer value, or with field TTLs, is compressed. In other hashes, reading one field
 /// must stay cheap. This depends on the contents, because a restart can change the encoding.
@@ -145,19 +148,21 @@ impl<'a> CompactHash<'a> {
     }
 
     pub(super) fn expand(&self) -> Hash {
-        if self.parts.options & IS_TABLE == 0 {
-            self.prefetch();
-            return Hash::Listpack(match self.names() {
-                Some(names) => Listpack::from_stripped_pairs(names.0, self.text()),
-                None => Listpack::from_stripped(self.text()),
-            });
+        if self.parts.options & IS_TABLE != 0 {
+            return Hash::table_from(self.fields(self.text()));
+        } else if self.has_times() {
+            return Hash::Expiring(self.fields(self.text()).collect());
         }
-        let (mut table, mut digits) = (Box::<FieldTable>::default(), [itoa::Buffer::new(); 2]);
-        let [name_digits, value_digits] = &mut digits;
-        for (name, value, expiry) in self.fields(self.text()) {
-            table.push(name.bytes(name_digits), value.bytes(value_digits), expiry);
-        }
-        Hash::Table(table)
+        self.prefetch();
+        Hash::Listpack(match self.names() {
+            Some(names) => Listpack::from_stripped_pairs(names.0, self.text()),
+            None => Listpack::from_stripped(self.text()),
+        })
+    }
+
+    #[inline]
+    fn has_times(&self) -> bool {
+        self.parts.field_expiry_ms.is_some() || self.parts.options & HAS_EXPIRY_OFFSETS != 0
     }
 
     fn get(&self, name: &[u8], now_ms: u64) -> Option<Value<'_>> {
@@ -175,7 +180,7 @@ impl<'a> CompactHash<'a> {
     /// Searches the payload or the summary.
     #[inline]
     fn find<'t>(&'t self, text: &'t [u8], needle: &Needle<'_>, now_ms: u64) -> Option<Value<'t>> {
-        if let (Some(mut names), None) = (self.names(), self.parts.field_expiry_ms) {
+        if let (Some(mut names), false) = (self.names(), self.has_times()) {
             return Stripped(text).nth(names.position(|it| needle.matches(it))?);
         }
         let (_, value, expiry) = self.fields(text).find(|field| needle.matches(field.0))?;
@@ -225,19 +230,18 @@ impl Entry {
             Hash::Listpack(_) if is_new && !Template::is_likely(key) => None,
             Hash::Listpack(pack) => Encoded::from_listpack(pack, key, is_new),
             // The end of the transaction or the snapshot makes it pending again.
-            Hash::Table(_) if is_new || hash.is_recording() || hash.snapshot_sink().is_some() => {
-                None
-            }
-            Hash::Table(table) => Encoded::from_table(table, key),
+            _ if is_new || hash.is_recording() || hash.snapshot_sink().is_some() => None,
+            Hash::Expiring(pack) => Encoded::from_fields(hash, pack.as_listpack().bytes(), key),
+            Hash::Table(table) => Encoded::from_fields(hash, table.element_bytes(), key),
         };
         let Some(Encoded { options, template, field_expiry_ms, payload }) = encoded else {
             self.set_incompressible(!is_new);
             return false;
         };
         let (template, payload) = (template.as_ref().map(Shared::new), &payload[..]);
-        let encoding = match (options, template) {
-            (0, None) => Encoding::Hash,
-            (0, Some(_)) => Encoding::HashValues,
+        let encoding = match (options, field_expiry_ms, template) {
+            (0, None, None) => Encoding::Hash,
+            (0, None, Some(_)) => Encoding::HashValues,
             _ => Encoding::Fields,
         };
         let parts = Parts { options, template, field_expiry_ms, ..Parts::new(encoding, payload) };
@@ -257,21 +261,26 @@ impl Encoded {
             .then_some(Self { options, template, field_expiry_ms: None, payload })
     }
 
-    fn from_table(table: &FieldTable, key: &[u8]) -> Option<Self> {
-        let mut fields =
-            Vec::from_iter(table.table().iter().map(|it| (it.pair(), it.expires_at_ms())));
-        fields.sort_unstable_by_key(|((name, _), _)| *name);
-        let names = Listpack::from_iter(fields.iter().map(|((name, _), _)| name));
-        let template = Template::find(&names.strip(Positions::All), key);
-        let field_expiry_ms = fields.iter().filter_map(|(_, expiry)| *expiry).min();
-        let has_offsets = fields.iter().any(|(_, expiry)| *expiry != field_expiry_ms);
-        let mut options = IS_TABLE | if has_offsets { HAS_EXPIRY_OFFSETS } else { 0 };
-        let mut items = Builder::with_capacity(2 * table.field_bytes());
-        for ((name, value), expiry) in fields {
+    /// Encodes a hash that is not a listpack, and whose fields take about `bytes`.
+    fn from_fields(hash: &Hash, bytes: usize, key: &[u8]) -> Option<Self> {
+        let mut fields = Vec::from_iter(hash.iter_all());
+        let [a_digits, b_digits] = &mut [itoa::Buffer::new(); 2];
+        fields.sort_unstable_by(|a, b| a.0.bytes(a_digits).cmp(b.0.bytes(b_digits)));
+        let mut names = Builder::new();
+        fields.iter().for_each(|(name, ..)| names.push_value(*name));
+        let template = Template::find(&names.finish().strip(Positions::All), key);
+        let field_expiry_ms = fields.iter().filter_map(|(.., expiry)| *expiry).min();
+        let is_table = matches!(hash, Hash::Table(_));
+        let has_offsets = fields.iter().any(|(.., expiry)| *expiry != field_expiry_ms)
+            || !is_table && field_expiry_ms.is_none();
+        let mut options =
+            if is_table { IS_TABLE } else { 0 } | if has_offsets { HAS_EXPIRY_OFFSETS } else { 0 };
+        let mut items = Builder::with_capacity(2 * bytes);
+        for (name, value, expiry) in fields {
             if template.is_none() {
-                items.push(name);
+                items.push_value(name);
             }
-            items.push(value);
+            items.push_value(value);
             if has_offsets {
                 let offset =
                     expiry.zip(field_expiry_ms).map(|(at, first)| i64::try_from(at - first));
@@ -313,9 +322,17 @@ fn is_long(value: Value<'_>) -> bool {
 pub(super) fn pending_bytes(hash: &Hash) -> usize {
     match hash {
         Hash::Listpack(pack) if pack.bytes() <= LISTPACK_BYTES_MAX => OBJECT_BYTES + pack.bytes(),
-        Hash::Table(table) => match (table.table().len(), table.field_bytes()) {
+        Hash::Expiring(pack) => match (pack.len(), pack.as_listpack().bytes()) {
+            (1..=TABLE_FIELDS_MAX, bytes @ ..=TABLE_BYTES_MAX) => OBJECT_BYTES + bytes,
+            _ => 0,
+        },
+        Hash::Table(table) => match (table.len(), table.element_bytes()) {
             (len @ 1..=TABLE_FIELDS_MAX, bytes @ ..=TABLE_BYTES_MAX) => {
-                TABLE_OVERHEAD_BYTES.0 + len * TABLE_OVERHEAD_BYTES.1 + bytes
+                let index_bytes = match table.volatile_len() {
+                    0 => 0,
+                    len => INDEX_OVERHEAD_BYTES.0 + len * INDEX_OVERHEAD_BYTES.1,
+                };
+                TABLE_OVERHEAD_BYTES.0 + len * TABLE_OVERHEAD_BYTES.1 + index_bytes + bytes
             }
             _ => 0,
         },

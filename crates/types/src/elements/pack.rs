@@ -1,0 +1,185 @@
+//! The elements of a small hash or set with expiry times, in one listpack.
+//!
+//! ```text
+//! name │ value, in a hash │ expiry time in Unix milliseconds, or an empty string
+//! ```
+//!
+//! The earliest expiry time is O(1). All other operations are linear searches.
+//!
+//! # Invariants
+//! - Names are unique.
+//! - The elements are sorted by expiry time and then by name, so their order depends only on the
+//!   contents. Those without an expiry time come last.
+
+use rand::{Rng, RngCore};
+use smallvec::SmallVec;
+use tsubame_base::sys::defrag::Defrag;
+
+use super::{Item, SetOutcome, Ttl, is_live};
+use crate::listpack::{self, Builder, Listpack, Value};
+
+const EMPTY: Value<'static> = Value::Str(&[]);
+
+#[derive(Debug, Clone)]
+pub struct ExpiryPack<const HAS_VALUES: bool>(Listpack);
+
+impl<const HAS_VALUES: bool> ExpiryPack<HAS_VALUES> {
+    /// The number of listpack entries of an element.
+    const STRIDE: usize = if HAS_VALUES { 3 } else { 2 };
+
+    /// Returns the number of elements, including expired ones.
+    pub fn len(&self) -> usize {
+        self.0.len() / Self::STRIDE
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn as_listpack(&self) -> &Listpack {
+        &self.0
+    }
+
+    pub fn min_expiry_ms(&self) -> Option<u64> {
+        self.iter().next()?.2
+    }
+
+    /// Returns the number of elements that have expired at `now_ms`.
+    pub fn expired_len(&self, now_ms: u64) -> usize {
+        self.iter().take_while(|(.., expiry)| !is_live(*expiry, now_ms)).count()
+    }
+
+    /// Returns the element with this name, even if it has expired.
+    pub fn get(&self, name: &[u8]) -> Option<Item<'_>> {
+        self.find(name).map(|at| self.item_at(at))
+    }
+
+    /// Returns all elements, including expired ones.
+    pub fn iter(&self) -> PackIter<'_, HAS_VALUES> {
+        PackIter(self.0.iter())
+    }
+
+    /// Returns a uniformly random unexpired element.
+    pub fn random<R: RngCore + ?Sized>(&self, now_ms: u64, rng: &mut R) -> Option<Item<'_>> {
+        let live = Some(self.expired_len(now_ms)..self.len()).filter(|live| !live.is_empty())?;
+        Some(self.item_at(self.0.seek((rng.random_range(live) * Self::STRIDE) as isize)?))
+    }
+
+    /// Sets the value of an element and applies `ttl`. Creates the element if it does not exist.
+    pub fn set(&mut self, name: &[u8], value: &[u8], ttl: Ttl, now_ms: u64) -> SetOutcome {
+        let found = self.find(name);
+        let old = found.map(|at| self.item_at(at).2);
+        let (expiry, outcome) = ttl.apply(old, now_ms);
+        self.put(found, (Value::Str(name), Value::Str(value), expiry));
+        outcome
+    }
+
+    /// Sets or clears the expiry time of an unexpired element. Returns the previous expiry time, or
+    /// `None` if there is no such element.
+    pub fn set_expiry(&mut self, name: &[u8], at: Option<u64>, now_ms: u64) -> Option<Option<u64>> {
+        let found = self.find(name)?;
+        let (_, value, old) = Some(self.item_at(found)).filter(|it| is_live(it.2, now_ms))?;
+        let value = SmallVec::<[u8; 64]>::from_slice(value.bytes(&mut itoa::Buffer::new()));
+        self.put(Some(found), (Value::Str(name), Value::Str(&value), at));
+        Some(old)
+    }
+
+    /// Removes an element unless it has expired at `now_ms`. Returns `true` if it did.
+    pub fn remove(&mut self, name: &[u8], now_ms: u64) -> bool {
+        let found = self.find(name).filter(|at| is_live(self.item_at(*at).2, now_ms));
+        found.is_some_and(|at| self.0.remove_at(at, Self::STRIDE) > 0)
+    }
+
+    /// Removes up to `limit` elements that have expired at `now_ms`, after passing them to `visit`.
+    pub fn remove_expired(&mut self, now_ms: u64, limit: usize, visit: impl FnMut(Item<'_>)) {
+        let count = self.expired_len(now_ms).min(limit);
+        self.iter().take(count).for_each(visit);
+        self.0.remove_range(0, count * Self::STRIDE);
+    }
+
+    pub fn defragment(&mut self, defrag: &mut Defrag) {
+        self.0.defragment(defrag);
+    }
+
+    fn find(&self, name: &[u8]) -> Option<usize> {
+        self.0.find(name, Self::STRIDE - 1)
+    }
+
+    fn item_at(&self, position: usize) -> Item<'_> {
+        PackIter::<HAS_VALUES>(self.0.iter_from(position)).next().expect("an element starts here")
+    }
+
+    /// Stores an element. `old` is the position of the one that it replaces.
+    fn put(&mut self, old: Option<usize>, item: Item<'_>) {
+        let (entries, order) = (Self::entries(item), sort_key(item));
+        let entries = &entries[..Self::STRIDE];
+        if let Some(at) = old {
+            let mut before = PackIter::<HAS_VALUES>(self.0.iter_until(at));
+            let mut after = PackIter::<HAS_VALUES>(self.0.iter_from(at));
+            if before.next_back().is_none_or(|it| sort_key(it) < order)
+                && after.nth(1).is_none_or(|it| order < sort_key(it))
+            {
+                return self.0.splice_values(at, Self::STRIDE, entries);
+            }
+            self.0.remove_at(at, Self::STRIDE);
+        }
+        // A new expiry time is usually the latest one, so the search starts at the end.
+        let (mut before, mut at) = (self.iter(), self.0.end());
+        while before.next_back().is_some_and(|it| order < sort_key(it)) {
+            at = before.0.back_offset();
+        }
+        self.0.splice_values(at, 0, entries);
+    }
+
+    /// The first [`Self::STRIDE`] values are the entries of the element.
+    fn entries((name, value, expiry): Item<'_>) -> [Value<'_>; 3] {
+        let time = expiry.map_or(EMPTY, |at| Value::Int(at.cast_signed()));
+        [name, if HAS_VALUES { value } else { time }, time]
+    }
+}
+
+/// The names must be unique.
+impl<'a, const HAS_VALUES: bool> FromIterator<Item<'a>> for ExpiryPack<HAS_VALUES> {
+    fn from_iter<I: IntoIterator<Item = Item<'a>>>(items: I) -> Self {
+        let (mut items, mut pack) = (Vec::from_iter(items), Builder::new());
+        items.sort_unstable_by_key(|item| sort_key(*item));
+        for item in items {
+            Self::entries(item)[..Self::STRIDE].iter().for_each(|entry| pack.push_value(*entry));
+        }
+        Self(pack.finish())
+    }
+}
+
+/// Integers precede other names, so a comparison does not format them.
+fn sort_key((name, _, expiry): Item<'_>) -> (bool, Option<u64>, Result<i64, &[u8]>) {
+    let name = match name.canonical() {
+        Value::Int(int) => Ok(int),
+        Value::Str(bytes) => Err(bytes),
+    };
+    (expiry.is_none(), expiry, name)
+}
+
+/// An iterator over the elements of an [`ExpiryPack`].
+pub struct PackIter<'a, const HAS_VALUES: bool>(listpack::Iter<'a>);
+
+impl<'a, const HAS_VALUES: bool> Iterator for PackIter<'a, HAS_VALUES> {
+    type Item = Item<'a>;
+
+    fn next(&mut self) -> Option<Item<'a>> {
+        let name = self.0.next()?;
+        let value = if HAS_VALUES { self.0.next()? } else { EMPTY };
+        Some((name, value, decode_time(self.0.next()?)))
+    }
+}
+
+impl<'a, const HAS_VALUES: bool> DoubleEndedIterator for PackIter<'a, HAS_VALUES> {
+    fn next_back(&mut self) -> Option<Item<'a>> {
+        let expiry = decode_time(self.0.next_back()?);
+        let value = if HAS_VALUES { self.0.next_back()? } else { EMPTY };
+        Some((self.0.next_back()?, value, expiry))
+    }
+}
+
+fn decode_time(entry: Value<'_>) -> Option<u64> {
+    if let Value::Int(at) = entry { Some(at.cast_unsigned()) } else { None }
+}
