@@ -177,8 +177,8 @@ impl Hash {
         }
     }
 
-    /// Converts a newly built table with expiry times to an [`ExpiryPack`] if it fits. That is faster
-    /// than a search of the listpack for each field.
+    /// Converts a newly built table with expiry times to an [`ExpiryPack`] if it fits. That is
+    /// faster than a search of the listpack for each field.
     pub fn try_pack(&mut self, limits: &HashLimits) {
         let is_short = |it: Item<'_>| it.0.len().max(it.1.len()) <= limits.listpack_value;
         if matches!(self, Self::Table(fields) if fields.should_pack(limits.listpack_entries))
@@ -553,7 +553,13 @@ mod tests {
 
     #[test]
     fn expired_field_is_hidden_until_swept() {
-        let (mut hash, limits) = (hash_with(10), HashLimits::default());
+        let mut table = hash_with(10);
+        table.convert_to_table();
+        [hash_with(10), table].into_iter().for_each(check_expired_fields);
+    }
+
+    fn check_expired_fields(mut hash: Hash) {
+        let limits = HashLimits::default();
         for n in 0..8 {
             hash.set_expiry(format!("field:{n}").as_bytes(), Some(NOW + 10 + n), NOW);
         }
@@ -561,7 +567,7 @@ mod tests {
         let later = NOW + 13;
         assert!(!hash.contains(b"field:3", later));
         assert_eq!(hash.get(b"field:0", later), None);
-        assert_eq!(hash.get(b"field:4", later), Some(Value::Str(b"4")));
+        assert_eq!(hash.get(b"field:4", later).map(Value::to_vec), Some(b"4".to_vec()));
         assert_eq!((hash.len(), hash.iter(later).count()), (10, 6));
         assert!(!hash.remove(b"field:0", later));
         assert_eq!(hash.set_expiry(b"field:0", None, later), None);

@@ -1,8 +1,11 @@
 //! The elements of a small hash or set with expiry times, in one listpack.
 //!
 //! ```text
-//! name │ value, in a hash │ expiry time in Unix milliseconds, or an empty string
+//! name │ value, in a hash │ expiry time, or an empty string
 //! ```
+//!
+//! A time is a string of one to eight bytes: the milliseconds since [`EPOCH_MS`], modulo 2^64 and
+//! in little-endian order. Its entry usually takes 7 bytes, where an integer would take 10.
 //!
 //! The earliest expiry time is O(1). All other operations are linear searches.
 //!
@@ -17,6 +20,9 @@ use tsubame_base::sys::defrag::Defrag;
 
 use super::{Item, SetOutcome, Ttl, is_live};
 use crate::listpack::{self, Builder, Listpack, Value};
+
+/// November 2023 in Unix milliseconds. The times of the following 34 years need five bytes.
+const EPOCH_MS: u64 = 1_700_000_000_000;
 
 const EMPTY: Value<'static> = Value::Str(&[]);
 
@@ -111,7 +117,8 @@ impl<const HAS_VALUES: bool> ExpiryPack<HAS_VALUES> {
 
     /// Stores an element. `old` is the position of the one that it replaces.
     fn put(&mut self, old: Option<usize>, item: Item<'_>) {
-        let (entries, order) = (Self::entries(item), sort_key(item));
+        let (time, order) = (encode_time(item.2), sort_key(item));
+        let entries = Self::entries(item, &time);
         let entries = &entries[..Self::STRIDE];
         if let Some(at) = old {
             let mut before = PackIter::<HAS_VALUES>(self.0.iter_until(at));
@@ -132,9 +139,8 @@ impl<const HAS_VALUES: bool> ExpiryPack<HAS_VALUES> {
     }
 
     /// The first [`Self::STRIDE`] values are the entries of the element.
-    fn entries((name, value, expiry): Item<'_>) -> [Value<'_>; 3] {
-        let time = expiry.map_or(EMPTY, |at| Value::Int(at.cast_signed()));
-        [name, if HAS_VALUES { value } else { time }, time]
+    fn entries<'a>((name, value, _): Item<'a>, time: &'a [u8]) -> [Value<'a>; 3] {
+        [name, if HAS_VALUES { value } else { Value::Str(time) }, Value::Str(time)]
     }
 }
 
@@ -144,7 +150,8 @@ impl<'a, const HAS_VALUES: bool> FromIterator<Item<'a>> for ExpiryPack<HAS_VALUE
         let (mut items, mut pack) = (Vec::from_iter(items), Builder::new());
         items.sort_unstable_by_key(|item| sort_key(*item));
         for item in items {
-            Self::entries(item)[..Self::STRIDE].iter().for_each(|entry| pack.push_value(*entry));
+            let time = encode_time(item.2);
+            Self::entries(item, &time)[..Self::STRIDE].iter().for_each(|it| pack.push_value(*it));
         }
         Self(pack.finish())
     }
@@ -180,6 +187,33 @@ impl<'a, const HAS_VALUES: bool> DoubleEndedIterator for PackIter<'a, HAS_VALUES
     }
 }
 
+fn encode_time(expiry: Option<u64>) -> SmallVec<[u8; 8]> {
+    let Some(offset) = expiry.map(|at| at.wrapping_sub(EPOCH_MS)) else { return SmallVec::new() };
+    SmallVec::from_buf_and_len(offset.to_le_bytes(), (offset | 1).ilog2() as usize / 8 + 1)
+}
+
+/// A listpack stores the bytes as an integer if they happen to be digits.
+#[inline]
 fn decode_time(entry: Value<'_>) -> Option<u64> {
-    if let Value::Int(at) = entry { Some(at.cast_unsigned()) } else { None }
+    let digits = &mut itoa::Buffer::new();
+    let bytes = entry.bytes(digits).iter().rev().map(|byte| u64::from(*byte));
+    bytes.reduce(|high, low| high << 8 | low).map(|offset| offset.wrapping_add(EPOCH_MS))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn any_time_is_kept(bits: u64, shift in 0..64u32, digits in "-?[0-9]{1,7}") {
+            let digits = digits.bytes().rev().fold(0, |high, low| high << 8 | u64::from(low));
+            for at in [bits, EPOCH_MS.wrapping_add(bits >> shift), EPOCH_MS + digits] {
+                let pack = ExpiryPack::<false>::from_iter([(EMPTY, EMPTY, Some(at))]);
+                prop_assert_eq!(pack.min_expiry_ms(), Some(at));
+            }
+        }
+    }
 }

@@ -131,8 +131,14 @@ proptest! {
                 // As in a transaction, a value without an undo log is replaced by its copy.
                 Op::Rollback => {
                     let Some(Values { hash, set, model }) = saved.take() else { continue };
-                    if values.hash.is_recording() { values.hash.rollback() } else { values.hash = hash }
-                    if values.set.is_recording() { values.set.rollback() } else { values.set = set }
+                    match values.hash.is_recording() {
+                        true => values.hash.rollback(),
+                        false => values.hash = hash,
+                    }
+                    match values.set.is_recording() {
+                        true => values.set.rollback(),
+                        false => values.set = set,
+                    }
                     values.model = model;
                 }
             }

@@ -81,11 +81,6 @@ impl<'t, P: Pointer> RefMut<'t, P> {
         unsafe { std::mem::transmute::<RefMut<'t, P>, RefMut<'b, P>>(self) }
     }
 
-    /// Reports a new expiry time of this entry. See [`Table::record_expiry`].
-    pub fn record_expiry(&mut self, expires_at_ms: u64) {
-        self.table.record_expiry(self.hash, expires_at_ms);
-    }
-
     /// Removes the entry from the table and returns it.
     pub fn remove(mut self) -> P {
         self.write_back();

@@ -331,8 +331,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Deletes some expired fields of a key that has been taken from the index, and indexes it again
-    /// if necessary. Returns how much of [`STEP_FIELDS`] that has used.
+    /// Deletes some expired fields of a key that has been taken from the index, and indexes it
+    /// again if necessary. Returns how much of [`STEP_FIELDS`] that has used.
     fn expire_fields(&mut self, db: u16, key: &Key<'_>) -> usize {
         let (now_ms, is_logged) = (self.now_ms, self.effects.log.is_enabled);
         let has_expired = |entry: &Entry| entry.expires_at_ms().is_some_and(|at| at <= now_ms);
