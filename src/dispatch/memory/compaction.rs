@@ -294,3 +294,18 @@ impl UrgentSweep {
         self.position = if step.has_ended_shard { SweepPosition::default() } else { position };
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_pass_does_not_wait_for_a_slow_shard() {
+        let mut sweep = BackgroundSweep::default();
+        sweep.start_pass(0..3);
+        sweep.shards.retain(|pass| pass.shard == 1);
+        sweep.start_pass(0..3);
+        let passes = Vec::from_iter(sweep.shards.iter().map(|pass| (pass.shard, pass.repeats)));
+        assert_eq!(passes, [(1, true), (0, false), (2, false)]);
+    }
+}
