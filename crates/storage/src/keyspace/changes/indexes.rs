@@ -11,8 +11,6 @@
 //! The type of an entry never changes in place. Command handlers know nothing of this module: a
 //! mutable lookup notes an indexed value, and the write hook (`hook.rs`) calls `on_change`.
 
-use tsubame_base::sys::allocation_bytes;
-
 use super::labels::{LabelIndex, label_version};
 use crate::key::{Key, KeyId};
 use crate::keyspace::expiry::fields::FieldExpiryIndex;
@@ -34,9 +32,8 @@ impl DbIndexes {
 
     /// Returns about the memory that the indexes need for an entry, in bytes.
     pub(crate) fn bytes_for(entry: &Entry) -> usize {
-        // The name with its length and its time, and an item in the order of those times.
-        let for_fields =
-            |_| TABLE_BYTES_PER_KEY + allocation_bytes(entry.key_bytes().len() + 10) + 15;
+        // An `IndexedKey`, and its item in the order of expiry.
+        let for_fields = |_| TABLE_BYTES_PER_KEY + 32;
         entry.min_field_expiry_ms().map_or(0, for_fields) + LabelIndex::bytes_for(entry)
     }
 

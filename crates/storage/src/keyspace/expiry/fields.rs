@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 use tsubame_config::KeyEvent;
-use tsubame_types::blob::Member;
-use tsubame_types::elements::{ElementTable, Ttl};
+use tsubame_types::elements::{Element, ElementTable, Ttl};
 use tsubame_types::hash::Hash;
 use tsubame_types::set::Set;
 use tsubame_types::table::hash_bytes;
 
+use super::indexed_key::IndexedKey;
 use crate::feed::ExpiryTurn;
-use crate::key::Key;
+use crate::key::{Key, KeyId};
 use crate::keyspace::changes::hook::{Change, Removed};
 use crate::keyspace::layout::db::Db;
 use crate::keyspace::view::Keyspace;
@@ -51,21 +51,20 @@ fn note_member_ttl() {
     }
 }
 
-/// The index. Its members are the keys. It is `None` while it is empty.
+/// The index. It is `None` while it is empty.
 #[derive(Default)]
-pub(crate) struct FieldExpiryIndex(Option<Box<ElementTable<Member>>>);
+pub(crate) struct FieldExpiryIndex(Option<Box<ElementTable<IndexedKey>>>);
 
 impl FieldExpiryIndex {
     /// Lowers the recorded bound for `key` to `at`, adding the key if necessary.
-    fn record(&mut self, key: &Key<'_>, at: u64) {
+    fn record(&mut self, key: KeyId, at: u64) {
         if !may_have_field_ttls() {
             HAS_BEEN_USED.store(true, Ordering::Relaxed);
         }
-        let keys = self.0.get_or_insert_default();
-        match keys.find(key.hash, key.bytes).and_then(|indexed| indexed.expires_at_ms()) {
-            None => keys.insert(key.hash, Member::with_expiry(key.bytes, Some(at))),
-            Some(before) if at < before => _ = keys.set(key.bytes, &[], Ttl::At(at), 0),
-            Some(_) => {}
+        let (keys, name) = (self.0.get_or_insert_default(), IndexedKey::name_of(key));
+        let before = keys.find(hash_bytes(&name), &name).and_then(|indexed| indexed.expiry());
+        if before.is_none_or(|before| at < before) {
+            keys.set(&name, &[], Ttl::At(at), 0);
         }
     }
 
@@ -77,20 +76,21 @@ impl FieldExpiryIndex {
         if entry.kind() == ObjType::Set {
             note_member_ttl();
         }
-        self.record(key, at);
+        self.record(key.id(), at);
         Some(at)
     }
 
     /// Removes a hash that has no expiring fields left.
-    fn remove(&mut self, hash: u64, key: &[u8]) {
-        self.0.take_if(|keys| keys.remove(hash, key) && keys.is_empty());
+    fn remove(&mut self, key: KeyId) {
+        let name = IndexedKey::name_of(key);
+        self.0.take_if(|keys| keys.remove(hash_bytes(&name), &name) && keys.is_empty());
     }
 
     /// Updates the index for a removed entry.
     #[inline]
     pub(crate) fn on_remove(&mut self, entry: &Entry) {
         if entry.min_field_expiry_ms().is_some() {
-            self.remove(hash_bytes(entry.key_bytes()), entry.key_bytes());
+            self.remove(Key::new(entry.key_bytes()).id());
         }
     }
 
@@ -108,8 +108,8 @@ impl FieldExpiryIndex {
     }
 
     /// Removes and returns the key that has been due for the longest time.
-    fn pop_due(&mut self, now_ms: u64) -> Option<Member> {
-        let key = self.0.as_mut()?.pop_expired(now_ms);
+    fn pop_due(&mut self, now_ms: u64) -> Option<KeyId> {
+        let key = self.0.as_mut()?.pop_expired(now_ms).map(|key| key.id());
         self.0.take_if(|keys| keys.is_empty());
         key
     }
@@ -139,7 +139,8 @@ impl Db {
     /// stale index entries.
     fn find_element_ttl(&self, kind: ObjType) -> Option<Vec<u8>> {
         self.indexes.field_expiries.0.as_ref()?.iter().find_map(|indexed| {
-            let entry = self.find(&Key::new(indexed.bytes()))?;
+            let KeyId { hash, slot } = indexed.id();
+            let entry = self.find_hash(slot, hash)?;
             let has_ttl = entry.kind() == kind && entry.min_field_expiry_ms().is_some();
             has_ttl.then(|| entry.key_bytes().to_vec())
         })
@@ -160,7 +161,7 @@ impl Keyspace<'_> {
     /// Records that a field of the hash at `key` expires at `at`.
     pub fn record_field_expiry(&mut self, key: &Key<'_>, at: u64) {
         let db = self.db;
-        self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at);
+        self.db_for_key_mut(db, key).indexes.field_expiries.record(key.id(), at);
         self.record_expiry(key, at);
     }
 
@@ -268,7 +269,7 @@ impl Keyspace<'_> {
     /// Records that the hash at `key` has no expiring fields left.
     pub fn clear_field_expiry(&mut self, key: &Key<'_>) {
         let db = self.db;
-        self.db_for_key_mut(db, key).indexes.field_expiries.remove(key.hash, key.bytes);
+        self.db_for_key_mut(db, key).indexes.field_expiries.remove(key.id());
     }
 
     /// Deletes some expired fields in one database of a latched shard. Returns the number of hashes
@@ -288,11 +289,14 @@ impl Keyspace<'_> {
         let (mut hashes, mut fields) = (0, 0);
         while hashes < STEP_HASHES
             && fields < STEP_FIELDS
-            && let Some(name) =
-                self.shard_mut(shard).db_mut(db).indexes.field_expiries.pop_due(now_ms)
+            && let data = self.shard_mut(shard).db_mut(db)
+            && let Some(id) = data.indexes.field_expiries.pop_due(now_ms)
         {
             hashes += 1;
-            fields += self.expire_fields(db, &Key::new(name.bytes()));
+            // A key that returns to its table is indexed again.
+            if let Some(name) = data.find_hash(id.slot, id.hash).map(|it| it.key_bytes().to_vec()) {
+                fields += self.expire_fields(db, &Key::new(&name));
+            }
         }
         hashes
     }
@@ -342,17 +346,17 @@ impl Keyspace<'_> {
             || self.store.config.change_feed.may_cover(key.bytes)
                 && self.db_for_key(db, key).find(key).is_some_and(|entry| has_expired(&entry))
         {
-            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + RETRY_MS);
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key.id(), now_ms + RETRY_MS);
             return 0;
         }
         if self.is_in_other_transaction(key.id()) {
-            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, now_ms + 1);
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key.id(), now_ms + 1);
             return 0;
         }
         let turn = self.expiry_turn(db, key, &[KeyEvent::Hexpired, KeyEvent::Sexpired], RETRY_MS);
         if turn != ExpiryTurn::Now {
             let at = if turn == ExpiryTurn::Delayed { now_ms + RETRY_MS } else { now_ms };
-            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at);
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key.id(), at);
             return if turn == ExpiryTurn::Delayed { 0 } else { STEP_FIELDS };
         }
         self.before_document_write(db, key, None);
@@ -383,7 +387,7 @@ impl Keyspace<'_> {
         }
         if let Some(at) = earliest {
             // A key that is still due goes behind the other keys that are.
-            self.db_for_key_mut(db, key).indexes.field_expiries.record(key, at.max(now_ms));
+            self.db_for_key_mut(db, key).indexes.field_expiries.record(key.id(), at.max(now_ms));
         }
         expired.len()
     }
