@@ -2,11 +2,12 @@
 
 from . import (breadth, bullmq, cache, closed_loop, cluster, feed, importing, json, large_cluster,
                latency, memory, misses, operations, probabilistic, search, search_shapes, sentinel,
-               strong, tiered, time_series, vector_set)
+               strong, sweep, tiered, time_series, vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
     "breadth": breadth.SUITE,
+    "sweep": sweep.SUITE,
     "applications": closed_loop.APPLICATIONS,
     "threads": closed_loop.THREADS,
     "io-threads": closed_loop.IO_THREADS,
