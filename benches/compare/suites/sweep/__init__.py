@@ -6,6 +6,7 @@ it has a finding that is not a listed exception.
 """
 
 import re
+import statistics
 import time
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
@@ -28,10 +29,13 @@ SLOW_SECONDS = 0.003
 # After this time without use, Tsubame has compressed the values.
 IDLE_SECONDS = 25
 OTHER_KEYS = 1_000_000
+LOGGED_OPTIONS = ("--appendonly yes --appendfsync no --auto-aof-rewrite-percentage 0 "
+                  "--notify-keyspace-events KEA --maxmemory 8gb --maxmemory-policy allkeys-lfu")
 RECORDED_MAX = 30
 TABLE = tools.TARGET / "bench" / "sweep.tsv"
 
-NOT_IN_SCRIPTS = r"WATCH|HIMPORT|FT\.|CLUSTER"
+NOT_IN_MULTI = r"WATCH|MULTI|CLUSTER"
+NOT_IN_SCRIPTS = rf"{NOT_IN_MULTI}|EVAL|HIMPORT|FT\."
 ONLY_IN_CLUSTERS = r"^CLUSTER"
 
 
@@ -40,7 +44,8 @@ class Variation:
     name: str
     # The parameter that grows: "elements", "inputs" or "other keys".
     unit: str = "elements"
-    sizes: tuple = (10, 1000, 100_000)
+    # A collection of 120 elements is near the limit of a listpack.
+    sizes: tuple = (10, 120, 1000, 100_000)
     point: Point = Point(10)
     # Patterns for the text of the workloads.
     includes: str = ""
@@ -49,17 +54,18 @@ class Variation:
     mode: str = "default"
 
 
-IN_CLUSTER = {"mode": "cluster", "point": Point(10, prefix=TAG), "excludes": r"^MOVE"}
+IN_CLUSTER = {"mode": "cluster", "point": Point(10, prefix=TAG), "excludes": r"SELECT|SWAPDB"}
 KEYS = {"unit": "other keys", "sizes": (10, OTHER_KEYS)}
 ENDS = 10, 100_000
 VARIATIONS = [
     Variation("alone"),
-    Variation("MULTI", sizes=ENDS, point=Point(10, context="MULTI"), excludes=r"WATCH|CLUSTER"),
+    Variation("MULTI", sizes=ENDS, point=Point(10, context="MULTI"), excludes=NOT_IN_MULTI),
     Variation("script", point=Point(10, context="script"), excludes=NOT_IN_SCRIPTS),
-    Variation("inputs", "inputs", (2, 100, 1000), Point(10_000), includes=r"\[\["),
+    Variation("inputs", "inputs", (2, 100, 1000), Point(10_000), includes=r"\[\[|#k"),
     Variation("TTLs", point=Point(10, has_ttls=True, prefix="ttl:"), includes=r"%(hash|set)\b"),
     Variation("idle", sizes=(10, 1000, 20_000), mode="idle",
               includes=r"^(?!COPY.*=>).*%(string|hash|list|numbers|stream|pending|backlog)\b"),
+    Variation("AOF, events and LFU", sizes=(10, 20_000), mode="logged"),
     Variation("other keys", mode="keys", **KEYS),
     Variation("cluster", **KEYS, **IN_CLUSTER),
     Variation("16 workers", sizes=(10, 20_000), mode="workers"),
@@ -155,6 +161,8 @@ def start(products: list[Product], mode: str, stack: ExitStack) -> list[Target]:
     products = [product.with_options("--enable-debug-command", "yes") for product in products]
     if mode == "workers":
         products[0] = products[0].with_options("--threads", 16)
+    elif mode == "logged":
+        products = [product.with_options(*LOGGED_OPTIONS.split()) for product in products]
     elif mode == "cluster":
         products = [product.with_options("--cluster-enabled", "yes", "--cluster-port", free_port())
                     for product in products]
@@ -196,17 +204,19 @@ def measure(targets: list[Target], series: Series, size: int) -> None:
     with ExitStack() as stack:
         probes = [stack.enter_context(Probe(target, series.workload, series.point(size)))
                   for target in targets]
-        # Noise only adds CPU time, so the minimum is used. It also omits the first use of a
+        # Most noise adds CPU time, so the minimum is used. It also omits the first use of a
         # compressed value.
         costs = [probe.measure(0) for probe in probes]
         for _ in range(2):
             costs = [lower(probe, cost, ROUND_SECONDS) if probe.seconds < SLOW_SECONDS else cost
                      for probe, cost in zip(probes, costs)]
         series.costs[size], series.peer = tuple(costs), targets[1].server.name
-        for _ in range(3):
+        # The clock of a thread that the host has preempted lags, so a minimum can be too low.
+        for _ in range(2):
             if series.is_finding(size):
-                series.costs[size] = tuple(lower(probe, cost, REPEATED_ROUND_SECONDS)
-                                           for probe, cost in zip(probes, series.costs[size]))
+                rounds = [[probe.measure(REPEATED_ROUND_SECONDS) for probe in probes]
+                          for _ in range(3)]
+                series.costs[size] = tuple(map(statistics.median, zip(*rounds)))
     ours, theirs = series.costs[size]
     with TABLE.open("a", encoding="utf-8") as table:
         print(series.workload.text, series.variation.name, size, f"{ours:.2f}", f"{theirs:.2f}",
@@ -252,5 +262,5 @@ SUITE = Suite(
     f"[{len(WORKLOADS)} workloads](../benches/compare/suites/sweep/workloads.py) cover every data "
     "command. Each runs with small and large values, with few and many keys and inputs, in `MULTI` "
     "and in a script, and in a cluster. One connection sends pipelines. The table has the "
-    f"{RECORDED_MAX} lowest ratios, each from the fastest of a few short rounds.",
+    f"{RECORDED_MAX} lowest ratios, each from a few short rounds.",
     run)

@@ -96,6 +96,17 @@ def index(key: str, n: int):
         yield "HSET", f"{key}:{i}", "t", f"common {member(i)}", "g", i % 5, "n", i
 
 
+def with_long_element(*command):
+    """The value has one element, whose length grows with `n`."""
+    return lambda key, n: [(command[0], key, *command[1:], "long text " * n)]
+
+
+def deleted(key: str, n: int):
+    """All entries are pending, and all but the first and the last are deleted."""
+    yield from pending(key, n)
+    yield from batches(("XDEL", key), ((f"{i}-0",) for i in range(2, n)))
+
+
 def only_member(i: int, _: int) -> tuple:
     return member(i),
 
@@ -116,7 +127,15 @@ VALUES = {
     "otherzset": collection("ZADD", lambda i, n: (i, member(i + n // 2))),
     "lex": collection("ZADD", lambda i, _: (0, member(i))),
     "geo": collection("GEOADD", lambda i, _: (10 + i % 317 / 100, 50 + i // 317 / 100, member(i))),
+    "longlist": with_long_element("RPUSH"),
+    "longhash": with_long_element("HSET", "long"),
+    "longset": with_long_element("SADD"),
+    "longzset": with_long_element("ZADD", 1),
+    "longstream": with_long_element("XADD", "1-0", "long"),
+    "longarray": with_long_element("ARSET", 0),
+    "longobject": document(lambda n: '{"long":"%s","end":1}' % ("long text " * n)),
     "stream": stream,
+    "deleted": deleted,
     "pending": pending,
     "consumers": consumers,
     "groups": groups,

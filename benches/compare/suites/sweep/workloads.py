@@ -75,11 +75,21 @@ DUMP %VALUE
 DUMP %VALUE => RESTORE %tmp#i 0 #reply
 MEMORY USAGE %VALUE
 MEMORY USAGE %<consumers|groups|producers>
-OBJECT <ENCODING|IDLETIME|REFCOUNT> %hash
+OBJECT <ENCODING|REFCOUNT> %hash
 BLESS GET %hash ~ TYPE %hash
 WATCH [[ %string.#j ]] ; UNWATCH
 RANDOMKEY
 DBSIZE
+SELECT 1 ; SET %tmp value ; <KEYS *|SCAN 0|RANDOMKEY|DBSIZE> ; FLUSHDB ; SELECT 0
+SWAPDB 0 1 ; SWAPDB 0 1
+MULTI ; [[ SET %tmp:#j value ; ]] EXEC
+MULTI ; [[ LSET %list #h #mid ; SETRANGE %string #j x ; XLEN %stream ; ]] EXEC
+EVAL 'for _,key in ipairs(KEYS) do redis.call("SET",key,1) end' #k [[ %tmp:#j ]]
+EVAL 'for _,key in ipairs(ARGV) do redis.call("SET",key,1) end' 0 [[ %tmp:#j ]]
+EVAL 'for i=1,#k do redis.call("SETBIT",KEYS[1],i,0) end' 1 %bitmap
+EXPIRE %LONG 100000 ; PERSIST %LONG
+RENAME %LONG %tmp ; RENAME %tmp %LONG
+MEMORY USAGE %LONG
 KEYS <%string|{tag}none*|none*>
 SCAN 0 <|COUNT 100|MATCH {tag}none*|MATCH %string|TYPE list>
 SCAN 0 MATCH {tag}none* COUNT 1000000
@@ -107,6 +117,9 @@ RPUSH %list x ; BRPOP [[ %tmp:#j ]] %list 0
 LINSERT %list BEFORE m000001 x ; LREM %list 1 x
 LINSERT %list AFTER #mid x ; LREM %list -1 x
 LTRIM %list 0 -1
+<RPUSH %longlist x ; RPOP %longlist|LPOS %longlist x|LLEN %longlist|LREM %longlist 1 x>
+LRANGE %list <#n -1|-1000000 4|5 1>
+LINDEX %list #n
 COPY %list %tmp#i => <LTRIM %tmp#i 0 4|LTRIM %tmp#i -5 -1|LPOP %tmp#i #h>
 SORT %list BY nosort GET {tag}none* STORE %tmp#i => LREM %tmp#i <0|-#h> ""
 <RPOPLPUSH %list %list|BRPOPLPUSH %list %list 0> ; LMOVE %list %list LEFT RIGHT
@@ -119,10 +132,12 @@ BLMOVEM %list %list LEFT LEFT 0 COUNT 2 BULK ~ LMOVE %list %list LEFT LEFT
 HMGET %hash [[ #member ]]
 <HSET|HMSET|HSETNX> %hash new 1 ; HDEL %hash new
 HSET %hash [[ new#j 1 ]] ; HDEL %hash [[ new#j ]]
-HINCRBY %hash #mid 1
+HINCRBY %<hash|longhash> #mid 1
+<HSTRLEN|HEXISTS> %longhash long
+<HKEYS %longhash|HSCAN %longhash 0 NOVALUES|HRANDFIELD %longhash>
 HINCRBYFLOAT %hash #last 1.5
 HSET %hash new 1 ; HGETDEL %hash FIELDS 1 new
-HRANDFIELD %hash <|5|-5|5 WITHVALUES|#h>
+HRANDFIELD %hash <|5|-5|-#n|#n|5 WITHVALUES|#h>
 HSCAN %hash 0 <|MATCH none*|NOVALUES|COUNT 1000>
 <HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME|HGETEX> %hash FIELDS 1 #mid
 COPY %hash %tmp => <HEXPIRE|HPEXPIRE|HEXPIREAT> %tmp 4000000000 FIELDS 1 #mid ; HPERSIST %tmp \
@@ -134,10 +149,10 @@ HIMPORT PREPARE fields a b => HIMPORT SET %tmp fields 1 2 ~ HSET %tmp a 1 b 2
 <SCARD|SMEMBERS> %<set|intset>
 SISMEMBER %<set|intset> 5
 SMISMEMBER %set [[ #member ]]
-SADD %<set|intset> -1 ; SREM %<set|intset> -1
+SADD %<set|intset|longset> -1 ; SREM %<set|intset|longset> -1
 SADD %set [[ new#j ]] ; SREM %set [[ new#j ]]
 SMOVE %set %tmp #mid ; SMOVE %tmp %set #mid
-SRANDMEMBER %set <|5|-5|#h>
+SRANDMEMBER %<set|intset> <|5|-5|-#n|#n|#h>
 COPY %set %tmp => SADD %tmp #i ; SPOP %tmp <|1>
 COPY %set %tmp#i => SPOP %tmp#i <#h|#n>
 SSCAN %<set|intset> 0 <|MATCH none*>
@@ -149,6 +164,8 @@ SSCAN %<set|intset> 0 <|MATCH none*>
 <SINTER|SDIFF> %set %otherset [[ %intset.#j ]]
 SDIFF %set [[ %intset.#j ]] %otherset
 SUNION [[ %intset.#j ]]
+<SINTER %set %set %set|SUNION %set|SUNION %set %set|SDIFF %set %otherset %set|SDIFF %set>
+SINTERCARD <1 %set|3 %set %otherset %tmp>
 SINTERCARD 2 <%set %otherset|%set %set|%set %set.small> <|LIMIT 5>
 SDIFFCARD 2 %set %otherset LIMIT 5 ~ SINTERCARD 2 %set %otherset LIMIT 5
 SUNIONCARD 2 %set %otherset LIMIT 5 ~ SINTERCARD 2 %set %otherset LIMIT 5
@@ -165,7 +182,7 @@ ZCARD %zset
 ZMSCORE %zset [[ #member ]]
 ZCOUNT %zset 1 +inf
 ZLEXCOUNT %lex [m000001 +
-ZADD %<zset|lex> 0 new ; ZREM %<zset|lex> new
+ZADD %<zset|lex|longzset> 0 new ; ZREM %<zset|lex|longzset> new
 ZADD %zset [[ #j new#j ]] ; ZREM %zset [[ new#j ]]
 ZINCRBY %zset #h #mid ; ZINCRBY %zset -#h #mid
 <ZRANGE|ZREVRANGE> %zset <0 4|-5 -1|#h #h|0 -1 WITHSCORES>
@@ -179,7 +196,7 @@ ZADD %zset #n new ; <ZPOPMAX %zset|BZPOPMAX %zset 0>
 ZADD %zset -1 new ; <ZREMRANGEBYRANK %zset 0 0|ZREMRANGEBYSCORE %zset -inf -1>
 ZADD %lex 0 new ; ZREMRANGEBYLEX %lex [new +
 COPY %zset %tmp#i => <ZREMRANGEBYRANK %tmp#i 2 -3|ZREMRANGEBYSCORE %tmp#i 0 #h|ZPOPMIN %tmp#i #h>
-ZRANDMEMBER %zset <|5|-5|5 WITHSCORES|#h>
+ZRANDMEMBER %zset <|5|-5|-#n|#n|5 WITHSCORES|#h>
 ZSCAN %zset 0 <|MATCH none*>
 <ZINTER|ZDIFF|ZUNION|ZINTERSTORE %tmp|ZDIFFSTORE %tmp|ZUNIONSTORE %tmp> 2 %zset %otherzset
 <ZINTER|ZDIFF|ZINTERSTORE %tmp> 2 <%zset %zset.small|%zset.small %zset|%zset %zset>
@@ -187,6 +204,8 @@ ZSCAN %zset 0 <|MATCH none*>
 ZUNIONSTORE %tmp <1 %zset WEIGHTS 2|2 %zset %set AGGREGATE MAX>
 <ZINTER|ZDIFF|ZUNION|ZDIFFSTORE %tmp> #K %zset [[ %zset.#j ]]
 <ZINTER|ZDIFF> #K %zset.small [[ %zset ]]
+<ZINTER|ZUNION|ZINTERCARD> <1 %zset|2 %zset %zset>
+ZINTERCARD 2 %otherzset %zset LIMIT 5
 ZINTERCARD 2 <%zset %otherzset|%zset %set|%zset %zset.small> <|LIMIT 5>
 <ZMOVE %zset %tmp MIN|BZMOVE %zset %tmp MIN 0> ; ZADD %zset 0 m000000 ~ ZADD %zset 0 m000000
 ZMOVEMEMBER %zset %tmp MEMBERS 1 #mid ; ZADD %zset #h #mid ~ ZADD %zset #h #mid
@@ -203,10 +222,15 @@ XLEN %stream
 XRANGE %stream <- + COUNT 5|#h + COUNT 5|#h #h|- +>
 XREVRANGE %stream <+ - COUNT 1|#h - COUNT 5>
 XREAD COUNT 5 STREAMS %stream <0|#h|$|+>
+<XRANGE %deleted 2 + COUNT 1|XREVRANGE %deleted #h - COUNT 1|XINFO STREAM %deleted>
+XREADGROUP GROUP g many COUNT 5 STREAMS %deleted 0
+XREADGROUP GROUP g few COUNT 1 CLAIM 0 STREAMS %deleted >
+XADD %longstream #id field value ; XDEL %longstream #id
+XGROUP CREATE %longstream new 0 ; XGROUP DESTROY %longstream new
 XREAD COUNT 1 STREAMS [[ %stream.#j ]] [[ 0 ]]
 COPY %STREAM %tmp => XADD %tmp MAXLEN #n * field value
 COPY %stream %tmp => XADD %tmp <|MAXLEN ~#n|MINID 1|IDMPAUTO producer> * field #i
-COPY %<pending|groups> %tmp => XADD %tmp <ACKED|DELREF> MAXLEN #n * field value
+COPY %<pending|groups> %tmp => XADD %tmp <ACKED|DELREF> MAXLEN #h * field value
 COPY %producers %tmp => XADD %tmp IDMP m000000 #i * field value
 COPY %<stream|producers> %tmp => XCFGSET %tmp IDMP-MAXSIZE 100
 COPY %stream %tmp => XIDMPRECORD %tmp producer #i #h-0
@@ -242,7 +266,7 @@ ARINFO %array FULL
 ARGET %<array|sparse> #h
 ARMGET %array [[ #j ]]
 ARGETRANGE %array <0 4|0 #n|#n 0>
-ARSET %array #h #h
+ARSET %<array|longarray> #h #h
 ARMSET %array [[ #j #j ]]
 ARSET %<array|sparse> 3 3 ; <ARDEL %<array|sparse> 3|ARDELRANGE %<array|sparse> 3 3>
 COPY %<array|sparse> %tmp#i => ARDELRANGE %tmp#i 2 1000000000
@@ -269,6 +293,8 @@ JSON.GET %items <$[0]|$[-1]|$[#h]|$[0:5]|$[?(@==5)]>
 JSON.GET %object [[ $.big.#member ]]
 JSON.MGET [[ %object.#j ]] $.end
 JSON.SET %object <$.flag true|$.end 1|$.big.#mid 1>
+JSON.NUMINCRBY %longobject $.end 0
+<JSON.GET %longobject $.end|JSON.STRLEN %longobject $.long|JSON.OBJKEYS %longobject>
 JSON.SET %items <$[0]|$[-1]> 1
 JSON.MSET [[ %object.#j $.end 1 ]]
 JSON.GET %<object|items> => JSON.SET %tmp $ #reply
@@ -346,6 +372,7 @@ FT.DICTDUMP %dictionary
 SHORTHANDS = {
     "%VALUE": "%<string|list|hash|set|intset|zset|stream|pending|array>",
     "%STREAM": "%<stream|pending|consumers|groups|backlog|producers>",
+    "%LONG": "%<longlist|longhash|longstream>",
     "%MODULE": "%<object|bloom|cuckoo|cms|topk|digest|series>",
 }
 
