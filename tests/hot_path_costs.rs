@@ -1,7 +1,8 @@
 //! Counts the server's allocations and system calls per command in steady state.
 //!
 //! GET, INCR and SET of an existing key must not allocate. A pipeline of any depth must cost one
-//! read and one write. Another test measures the memory of a large value's undo log.
+//! read and one write. A command that selects little from a large value must not be offloaded or
+//! copy that value. Another test measures the memory of a large value's undo log.
 //!
 //! This is a separate binary because it replaces the global allocator. The server runs in this
 //! process, and the test's own thread is exempt from the counts.
@@ -9,7 +10,7 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
@@ -30,6 +31,7 @@ mod support;
 struct CountingAllocator;
 
 static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
+static ALLOCATED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
     static IS_EXEMPT: Cell<bool> = const { Cell::new(false) };
@@ -43,9 +45,10 @@ fn track_bytes(allocated: usize, freed: usize) {
         .try_with(|live_bytes| live_bytes.set(live_bytes.get() + allocated as i64 - freed as i64));
 }
 
-fn increment(counter: &AtomicU64) {
+fn count_allocation(bytes: usize) {
     if !IS_EXEMPT.try_with(Cell::get).unwrap_or(true) {
-        counter.fetch_add(1, Ordering::Relaxed);
+        ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
+        ALLOCATED_BYTES.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
@@ -53,7 +56,7 @@ fn increment(counter: &AtomicU64) {
 // allocate.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        increment(&ALLOCATIONS);
+        count_allocation(layout.size());
         track_bytes(layout.size(), 0);
         // SAFETY: the caller upholds the contract of `alloc`.
         unsafe { System.alloc(layout) }
@@ -66,7 +69,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
     }
 
     unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        increment(&ALLOCATIONS);
+        count_allocation(size);
         track_bytes(size, layout.size());
         // SAFETY: the caller upholds the contract of `realloc`.
         unsafe { System.realloc(ptr, layout, size) }
@@ -260,6 +263,148 @@ fn scan_does_not_allocate_for_each_key() {
     exchange(&mut stream, &scan, 17 + 100 * 11, 100);
     let allocations = ALLOCATIONS.load(Ordering::Relaxed) - before;
     assert!(allocations < 2000, "100 calls made {allocations} allocations");
+}
+
+/// Sends a request, and discards its reply.
+fn call(stream: &mut TcpStream, args: &[&str]) {
+    let requests = [encode_request(args), encode_request(&["ECHO", "the end"])].concat();
+    stream.write_all(&requests).expect("failed to send the request");
+    let lines = BufReader::new(stream).lines().map(|line| line.expect("the server replies"));
+    for line in lines.take_while(|line| line != "the end") {
+        assert!(!line.starts_with("-ERR"), "{}: {line}", args[0]);
+    }
+}
+
+/// Sends a command whose arguments have no spaces.
+fn run(stream: &mut TcpStream, line: &str) {
+    call(stream, &line.split(' ').collect::<Vec<_>>());
+}
+
+/// Runs a Lua statement for each `i` from 1 to `count`.
+fn fill(stream: &mut TcpStream, count: usize, statement: &str) {
+    call(stream, &["EVAL", &format!("for i = 1, {count} do {statement} end"), "0"]);
+}
+
+/// Returns the lowest increase of a counter in a few runs, which omits warm-up and cron ticks.
+fn increase(counter: &AtomicU64, mut action: impl FnMut()) -> u64 {
+    let counts = (0..5).map(|_| {
+        let before = counter.load(Ordering::Relaxed);
+        action();
+        counter.load(Ordering::Relaxed) - before
+    });
+    counts.min().expect("there are several runs")
+}
+
+/// A pass over a large value is offloaded, which allocates. A command that needs no such pass must
+/// therefore allocate about as often as with a small value.
+#[test]
+fn selecting_little_from_a_large_value_costs_as_much_as_from_a_small_one() {
+    let stream = &mut *lock_server();
+    for (size, len) in [("small", 600), ("large", 48_000)] {
+        let statements = [
+            "redis.call('SADD', 'set:@', i)",
+            "redis.call('ZADD', 'zset:@', i, i)",
+            "redis.call('ZADD', 'later:@', i, i + #/2)",
+            "redis.call('RPUSH', 'list:@', i)",
+            "redis.call('ARSET', 'array:@', i, 'text')",
+        ];
+        fill(stream, len, &statements.join(" ").replace('@', size).replace('#', &len.to_string()));
+        run(stream, &format!("CF.RESERVE cuckoo:{size} {}", 10 * len));
+    }
+    run(stream, "SADD other a b");
+    let mut is_offloaded = |command: &str| {
+        let [small, large] = [("small", "300"), ("large", "24000")].map(|(size, half)| {
+            let line = command.replace('@', size).replace('#', half);
+            increase(&ALLOCATIONS, || run(stream, &line))
+        });
+        // Reading a compressed node takes three allocations.
+        large > small + 3
+    };
+    for command in [
+        "SDIFF set:@ other set:@",
+        "SDIFFSTORE result set:@ set:@",
+        "ZDIFF 2 zset:@ zset:@",
+        "SDIFFCARD 2 set:@ other LIMIT 5",
+        "SUNIONCARD 2 set:@ other LIMIT 5",
+        "ZINTERCARD 2 zset:@ later:@ LIMIT 5",
+        "SORT list:@ BY nosort LIMIT # 5",
+        "SORT zset:@ BY nosort LIMIT # 5",
+        "ARGREP array:@ - + MATCH ex LIMIT 5",
+        "CF.COMPACT cuckoo:@",
+    ] {
+        assert!(!is_offloaded(command), "{command}");
+    }
+    assert!(is_offloaded("SINTERCARD 1 set:@"), "the counts do not reveal offloading");
+}
+
+/// Offloading takes several allocations for each key.
+#[test]
+fn commands_with_many_small_inputs_are_not_offloaded() {
+    let stream = &mut *lock_server();
+    fill(stream, 1000, "redis.call('SADD', 'minuend', i)");
+    // These exceed the limit of an intset, so that no lookup has to expand them.
+    run(stream, "CONFIG SET set-max-intset-entries 0 set-max-listpack-entries 0");
+    fill(stream, 2000, "redis.call('SADD', 'input:' .. i % 200, i)");
+    run(stream, "CONFIG SET set-max-intset-entries 512 set-max-listpack-entries 128");
+    let keys = Vec::from_iter((0..200).map(|n| format!("input:{n}"))).join(" ");
+    for command in ["SDIFF minuend", "ZDIFF 201 minuend", "SDIFFCARD 201 minuend"] {
+        let allocations = increase(&ALLOCATIONS, || run(stream, &format!("{command} {keys}")));
+        assert!(allocations < 100, "{command}: {allocations} allocations");
+    }
+}
+
+/// The listing of a large database allocates for each shard.
+#[test]
+fn keys_with_a_hash_tag_visits_one_shard() {
+    let stream = &mut *lock_server();
+    run(stream, "SELECT 5");
+    let allocations = |stream: &mut TcpStream| {
+        ["KEYS {tag}*", "KEYS literal"].map(|line| increase(&ALLOCATIONS, || run(stream, line)))
+    };
+    let in_empty_db = allocations(stream);
+    fill(stream, 30_000, "redis.call('SET', i, 1)");
+    let in_large_db = allocations(stream);
+    run(stream, "FLUSHDB SYNC");
+    run(stream, "SELECT 0");
+    assert_eq!(in_large_db, in_empty_db);
+}
+
+#[test]
+fn script_does_not_copy_a_large_stream_for_a_rollback() {
+    let stream = &mut *lock_server();
+    call(stream, &["XADD", "long-entry", "1-0", "field", &"v".repeat(200_000)]);
+    fill(stream, 5000, "redis.call('XADD', 'producers', 'IDMP', i, 1, '*', 'field', 1)");
+    for (key, script) in [
+        ("long-entry", "redis.call('EXPIRE', KEYS[1], 1000)"),
+        ("producers", "redis.call('XCFGSET', KEYS[1], 'IDMP-MAXSIZE', 100)"),
+    ] {
+        let bytes = increase(&ALLOCATED_BYTES, || call(stream, &["EVAL", script, "1", key]));
+        assert!(bytes < 20_000, "{script} allocates {bytes} bytes");
+    }
+}
+
+#[test]
+fn write_after_getrange_does_not_copy_the_string() {
+    let stream = &mut *lock_server();
+    call(stream, &["SET", "long-string", &"v".repeat(2_000_000)]);
+    let batch = [
+        encode_request(&["GETRANGE", "long-string", "0", "19999"]),
+        encode_request(&["SETRANGE", "long-string", "0", "w"]),
+    ];
+    let bytes = increase(&ALLOCATED_BYTES, || _ = exchange(stream, &batch.concat(), 20_020, 1));
+    assert!(bytes < 200_000, "{bytes} bytes");
+}
+
+/// The head node is full, so each push adds a node and each pop removes one.
+#[test]
+fn stack_of_integers_does_not_compress_a_node_with_each_push() {
+    let stream = &mut *lock_server();
+    fill(stream, 60_000, "redis.call('RPUSH', 'stack', i)");
+    let bytes = increase(&ALLOCATED_BYTES, || {
+        run(stream, "LPUSH stack 1000000");
+        run(stream, "LPOP stack");
+    });
+    assert!(bytes < 4000, "{bytes} bytes");
 }
 
 /// Modifies the `n`th element.

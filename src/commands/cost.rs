@@ -30,6 +30,12 @@ const STEPS_PER_COMPRESSED_NODE: usize = 200;
 /// The number of string bytes that are processed in one step.
 pub const BYTES_PER_STEP: usize = 512;
 
+/// The cost of handing one key to the offload pool and back.
+const STEPS_PER_OFFLOADED_KEY: usize = 100;
+
+/// The handover of this many keys is negligible.
+const FEW_KEYS: usize = 8;
+
 /// Elements that are measured to estimate the size of a value.
 const SIZE_SAMPLES: usize = 8;
 
@@ -45,6 +51,11 @@ const SIZE_SAMPLES: usize = 8;
 pub fn offload_if_expensive(steps: usize, can_offload: bool) -> CommandResult {
     let is_expensive = can_offload && (steps >= OFFLOAD_THRESHOLD || fault_injection::fires());
     if is_expensive { Err(Stop::Offload.into()) } else { Ok(()) }
+}
+
+/// Returns the part of `steps` that offloading saves the worker, which has to hand over each key.
+pub fn net_steps(steps: usize, keys: usize) -> usize {
+    steps.saturating_sub(keys.saturating_sub(FEW_KEYS) * STEPS_PER_OFFLOADED_KEY)
 }
 
 /// Returns the cost of sampling `count` of `len` elements. A negative count allows repetitions.

@@ -9,6 +9,7 @@ mod bitmap;
 pub mod cluster;
 pub mod connection;
 pub mod cost;
+mod difference;
 mod element_ttl;
 pub mod generic;
 pub mod geo;

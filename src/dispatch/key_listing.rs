@@ -10,7 +10,7 @@ use tsubame_base::protocol::{Reply, RespVersion};
 use tsubame_base::shard::AtomicSlotSet;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{TemporaryMemory, kind};
-use tsubame_storage::keyspace::{KeyCollector, KeyNames, key_slot};
+use tsubame_storage::keyspace::{KeyCollector, KeyNames, key_slot, pattern_slot};
 
 use super::call::Call;
 use super::executor::Executor;
@@ -102,7 +102,8 @@ pub(super) fn start(Call { executor, client, args, .. }: &mut Call<'_>) {
     let collector: Arc<dyn KeyCollector> = request.clone();
     let cutoff_ms = server.expired_key_policy(client, now_ms).expiry_cutoff_ms(now_ms);
     let mut shards = vec![Vec::new(); worker_count];
-    for shard in 0..server.engine.store.shards.count() {
+    let only_shard = pattern_slot(args.at(1)).map(|slot| server.engine.store.shards.of_slot(slot));
+    for shard in only_shard.map_or(0..server.engine.store.shards.count(), |it| it..it + 1) {
         let data = server.engine.store.shards.data_mut(&mut executor.held, shard);
         if !data.db(client.db).is_empty() {
             data.db_mut(client.db).start_listing(&collector, cutoff_ms);

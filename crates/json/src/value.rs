@@ -194,10 +194,18 @@ impl<'a> Value<'a> {
         }
         if !self.is_container() {
             budget.charge_scan(self.scan_len().min(other.scan_len()))?;
+            let (ours, theirs) = (self.text_of(kind), other.text_of(kind));
+            // Only a double can equal a value that has another canonical text.
+            let is_double = |text: &[u8]| text.iter().any(|byte| matches!(byte, b'.' | b'e'));
+            if kind != Kind::Number
+                || !ours.is_some_and(is_double) && !theirs.is_some_and(is_double)
+            {
+                return Ok(ours == theirs);
+            }
             return Ok(match (self.as_number(), other.as_number(), numbers) {
                 (Some(a), Some(b), Numbers::ByValue) => a.compare(b).is_eq(),
                 (Some(a), Some(b), Numbers::ByTypeAndValue) => a == b,
-                _ => self.to_text() == other.to_text(),
+                _ => ours == theirs,
             });
         }
         budget.charge_scan(self.scan_len() + other.scan_len())?;

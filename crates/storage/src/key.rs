@@ -69,6 +69,21 @@ impl KeyHint {
     }
 }
 
+/// Returns the slot of all keys that match `pattern`, if the pattern has no wildcard at all or none
+/// before the end of its hash tag.
+pub fn pattern_slot(pattern: &[u8]) -> Option<u16> {
+    let wildcard = pattern.iter().position(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
+    let literal_prefix = &pattern[..wildcard.unwrap_or(pattern.len())];
+    let tag = literal_prefix.iter().position(|byte| *byte == b'{').and_then(|open| {
+        let rest = &literal_prefix[open + 1..];
+        rest.iter().position(|byte| *byte == b'}').map(|len| &rest[..len])
+    });
+    match tag {
+        Some(tag) if !tag.is_empty() => Some(key_slot(tag)),
+        _ => wildcard.is_none().then(|| key_slot(pattern)),
+    }
+}
+
 /// Returns the hash slot of a key. If there is a non-empty hash tag between the first `{` and the
 /// next `}`, only the tag is hashed.
 ///

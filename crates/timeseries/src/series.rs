@@ -253,11 +253,15 @@ impl Series {
         if self.last().is_none_or(|last| last.timestamp < timestamp) {
             return 0;
         }
+        let chunk_len = match self.samples.chunk_count() {
+            1 => self.samples.count(0..=u64::MAX) as usize,
+            _ => self.settings().chunk_capacity(),
+        };
         let chunks = self.meta.links.rules.iter().map(|rule| {
             let bucket = rule.buckets.containing(timestamp);
             self.samples.chunks_in(&(bucket.start..=bucket.end - 1)).len()
         });
-        (1 + chunks.sum::<usize>()) * self.settings().chunk_capacity()
+        (1 + chunks.sum::<usize>()) * chunk_len
     }
 
     fn add_with(

@@ -274,7 +274,7 @@ impl Hash {
             Self::Table(fields) => {
                 let sizes = fields.table.iter().map(|field| field.heap_bytes());
                 allocation_bytes(size_of::<FieldTable>())
-                    + fields.table.allocated_bytes()
+                    + fields.table.estimated_bytes()
                     + estimate_allocations(fields.field_bytes, sizes, samples)
             }
         }

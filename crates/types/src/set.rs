@@ -231,7 +231,7 @@ impl Set {
             Self::Table(members) => {
                 let sizes = members.table.iter().map(|member| member.heap_bytes());
                 allocation_bytes(size_of::<MemberTable>())
-                    + members.table.allocated_bytes()
+                    + members.table.estimated_bytes()
                     + estimate_allocations(members.totals.member_bytes(), sizes, samples)
             }
         }

@@ -7,7 +7,7 @@ use tsubame_base::protocol::Args;
 use super::predicate::{self, Kind, PATTERN_BYTES_MAX, Predicate};
 use super::value::Array;
 use super::{Bounds, INDEX_MAX, KEY, LIMIT, READ, parse_index, parse_limit, write_index};
-use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
+use crate::commands::cost::{OFFLOAD_THRESHOLD, PROBE_STEPS, offload_if_expensive};
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Run};
 
 const PREDICATES_MAX: usize = 250;
@@ -68,10 +68,23 @@ fn argrep(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let request = Request::parse(&args.from(4))?;
     let found = cx.ks.read::<Array>(&cx.ks.key(args.at(1)));
     let size = found.ok().flatten().map(|it| it.elements.size_of(&range)).unwrap_or_default();
-    offload_if_expensive(request.steps(size.count + size.bytes / 16), cx.can_offload)?;
+    let (steps, fixed_steps) = (request.steps(size.count + size.bytes / 16), request.steps(0));
+    // With a limit, the search often ends early. Its full cost counts only after a few steps.
+    offload_if_expensive(
+        if request.limit.is_some() { fixed_steps } else { steps },
+        cx.can_offload,
+    )?;
+    let (offload, mut used_steps) = (offload_if_expensive(steps, cx.can_offload), 0usize);
     let (predicates, mut matches) = (request.compile()?, Vec::new());
     if let Some(array) = found? {
         array.elements.scan(&range, is_reverse, |index, value| {
+            if offload.is_err() {
+                let element_steps = request.steps(1 + value.len() / 16) - fixed_steps;
+                used_steps = used_steps.saturating_add(element_steps);
+                if used_steps > PROBE_STEPS {
+                    return ControlFlow::Break(());
+                }
+            }
             let mut results = predicates.iter().map(|is_match| is_match(value));
             let is_match =
                 if request.needs_all { results.all(|it| it) } else { results.any(|it| it) };
@@ -81,6 +94,9 @@ fn argrep(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             let is_complete = Some(matches.len()) == request.limit;
             if is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
+    }
+    if used_steps > PROBE_STEPS {
+        return offload;
     }
     cx.reply.array(matches.len());
     for (index, value) in matches {

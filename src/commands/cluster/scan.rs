@@ -15,10 +15,11 @@ use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
 use tsubame_cluster::SLOTS;
 use tsubame_storage::keyspace::key_slot;
+use tsubame_storage::keyspace::pattern_slot;
 use tsubame_types::table::hash_bytes;
 
 use super::{cluster, slot_arg, slot_len};
-use crate::commands::generic::{ScanOptions, ScanPage, pattern_slot, scan_tables};
+use crate::commands::generic::{ScanOptions, ScanPage, scan_tables};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, KeyFlags, KeySpec,
     ManualCx, Run, scan_args,

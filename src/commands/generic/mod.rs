@@ -13,7 +13,7 @@ mod wait;
 
 use super::CommandSpec;
 pub(crate) use object::encoding_of;
-pub(super) use scan::{ScanOptions, ScanPage, pattern_slot, scan_tables};
+pub(super) use scan::{ScanOptions, ScanPage, scan_tables};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     bless::COMMANDS,

@@ -8,7 +8,7 @@ use tsubame_base::glob;
 use tsubame_base::protocol::{Args, Reply, RespVersion, escape_arg};
 use tsubame_base::shard::{SLOTS, ShardSet};
 use tsubame_cluster::SlotSet;
-use tsubame_storage::keyspace::{Entry, ExpiryPolicy, Key, Keyspace, key_slot};
+use tsubame_storage::keyspace::{Entry, ExpiryPolicy, Key, Keyspace, pattern_slot};
 use tsubame_types::table::{PAGE_CURSOR_BITS, Table};
 
 use crate::commands::cost::offload_if_expensive;
@@ -340,30 +340,24 @@ fn scan_table(
     position
 }
 
-/// Returns the slot of all keys that match `pattern`, if the pattern has no wildcard at all or none
-/// before the end of its hash tag.
-pub(in crate::commands) fn pattern_slot(pattern: &[u8]) -> Option<u16> {
-    let wildcard = pattern.iter().position(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
-    let literal_prefix = &pattern[..wildcard.unwrap_or(pattern.len())];
-    let tag = literal_prefix.iter().position(|byte| *byte == b'{').and_then(|open| {
-        let rest = &literal_prefix[open + 1..];
-        rest.iter().position(|byte| *byte == b'}').map(|len| &rest[..len])
-    });
-    match tag {
-        Some(tag) if !tag.is_empty() => Some(key_slot(tag)),
-        _ => wildcard.is_none().then(|| key_slot(pattern)),
-    }
-}
-
 fn keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let pattern = args.at(1);
-    offload_if_expensive(cx.ks.db_len(cx.ks.db), cx.can_offload)?;
+    let only_slot = pattern_slot(pattern);
+    let (shards, len) = match only_slot {
+        None => (cx.ks.occupied_shards(cx.ks.db), cx.ks.db_len(cx.ks.db)),
+        Some(slot) => {
+            let (mut shards, shard) = (ShardSet::EMPTY, cx.ks.store.shards.of_slot(slot));
+            shards.insert(shard);
+            (shards, visible_tables(&cx.ks, shard, only_slot).map(Table::len).sum())
+        }
+    };
+    offload_if_expensive(len, cx.can_offload)?;
     let len_max = cx.reply_len_max();
     let mark = cx.reply.defer_len();
     let mut count = 0;
-    for shard in cx.ks.occupied_shards(cx.ks.db).iter() {
+    for shard in shards.iter() {
         cx.ks.forget_if_empty(shard, cx.ks.db);
-        for table in visible_tables(&cx.ks, shard) {
+        for table in visible_tables(&cx.ks, shard, only_slot) {
             for entry in table.iter() {
                 let is_live = entry.expires_at_ms().is_none_or(|at| at > cx.ks.expiry_cutoff_ms());
                 if is_live && (pattern == b"*" || glob::matches(pattern, entry.key_bytes())) {
@@ -430,34 +424,33 @@ fn find_persistent_key(ks: &Keyspace<'_>) -> Option<Vec<u8>> {
 }
 
 /// Returns a random key, and `true` if it has not expired.
-fn random_key(ks: &Keyspace<'_>, rng: &mut impl Rng) -> Option<(Vec<u8>, bool)> {
-    let total = match ks.store.has_hidden_slots() {
-        true => all_visible_tables(ks).map(Table::len).sum(),
-        false => ks.db_len(ks.db),
+fn random_key(ks: &mut Keyspace<'_>, rng: &mut impl Rng) -> Option<(Vec<u8>, bool)> {
+    let cutoff_ms = ks.expiry_cutoff_ms();
+    let table = match ks.store.has_hidden_slots() {
+        true => random_visible_table(ks, rng),
+        false => ks.random_table(rng),
     };
-    if total == 0 {
-        return None;
-    }
-    let mut rank = rng.random_range(0..total);
-    for table in all_visible_tables(ks) {
-        if rank < table.len() {
-            let entry = table.random(rng)?;
-            let is_live = entry.expires_at_ms().is_none_or(|at| at > ks.expiry_cutoff_ms());
-            return Some((entry.key_bytes().to_vec(), is_live));
-        }
-        rank -= table.len();
-    }
-    None
+    let entry = table?.random(rng)?;
+    Some((entry.key_bytes().to_vec(), entry.expires_at_ms().is_none_or(|at| at > cutoff_ms)))
+}
+
+/// Like [`Keyspace::random_table`], but omits hidden slots.
+fn random_visible_table<'a>(ks: &'a Keyspace<'_>, rng: &mut impl Rng) -> Option<&'a Table<Entry>> {
+    let total: usize = all_visible_tables(ks).map(Table::len).sum();
+    let mut rank = rng.random_range(0..total.max(1));
+    all_visible_tables(ks).find(|table| rank.checked_sub(table.len()).map(|it| rank = it).is_none())
 }
 
 /// Returns the tables of the selected database in a shard, except those of slots that are hidden
-/// from clients (importing or pending deletion).
+/// from clients (importing or pending deletion). `only_slot` must be in that shard.
 fn visible_tables<'a>(
     ks: &'a Keyspace<'_>,
     shard: usize,
+    only_slot: Option<u16>,
 ) -> impl Iterator<Item = &'a Table<Entry>> {
-    let tables = ks.shard(shard).db(ks.db).tables().iter().enumerate();
-    let store = ks.store;
+    let (db, store) = (ks.shard(shard).db(ks.db), ks.store);
+    let (first, count) = only_slot.map_or((0, usize::MAX), |slot| (db.table_id(slot), 1));
+    let tables = db.tables().iter().enumerate().skip(first).take(count);
     tables.filter(move |(id, _)| !store.is_table_hidden(shard, *id)).map(|(_, table)| table)
 }
 
@@ -465,7 +458,7 @@ fn visible_tables<'a>(
 fn all_visible_tables<'a>(ks: &'a Keyspace<'_>) -> impl Iterator<Item = &'a Table<Entry>> {
     let occupied = ks.store.totals.occupied(ks.db);
     std::iter::successors(occupied.next(0), |shard| occupied.next(shard + 1))
-        .flat_map(move |shard| visible_tables(ks, shard))
+        .flat_map(move |shard| visible_tables(ks, shard, None))
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&KEYS, &RANDOMKEY, &SCAN];

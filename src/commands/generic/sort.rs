@@ -11,14 +11,13 @@ use std::ops::Range;
 use smallvec::SmallVec;
 use tsubame_base::Identity;
 use tsubame_base::protocol::Args;
-use tsubame_storage::keyspace::{Change, Key, KeyEvent, Keyspace, Obj, StrRef};
+use tsubame_storage::keyspace::{Change, Key, KeyEvent, Keyspace, Obj, StrRef, pattern_slot};
 use tsubame_types::double::parse_double_as;
 use tsubame_types::hash::Hash;
 use tsubame_types::list::{End, List, NodeCopies};
 use tsubame_types::listpack::Value;
 use tsubame_types::zset::order_key;
 
-use super::pattern_slot;
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use crate::commands::list::{bulk_value, node_limit};
 use crate::commands::{
@@ -440,10 +439,13 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let reads_other_keys = !options.get.is_empty() || options.by.is_some() && !options.is_unsorted;
     let range = options.range(len);
     if !reads_other_keys {
-        offload_if_expensive(
-            if options.is_unsorted { range.end } else { len * STEPS_PER_UPDATE },
-            cx.can_offload,
-        )?;
+        let steps = match found {
+            _ if !options.is_unsorted => len * STEPS_PER_UPDATE,
+            // Only a set cannot seek to the offset.
+            Some(Obj::Set(_)) => range.end,
+            _ => range.len(),
+        };
+        offload_if_expensive(steps, cx.can_offload)?;
     }
     let (wanted, is_reversed) =
         if options.is_unsorted { (range.clone(), options.is_descending) } else { (0..len, false) };

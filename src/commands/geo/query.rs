@@ -2,7 +2,6 @@
 
 use std::cmp::Ordering;
 
-use smallvec::SmallVec;
 use tsubame_base::Identity;
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_storage::keyspace::{Change, KeyEvent, Obj};
@@ -13,7 +12,7 @@ use tsubame_types::zset::{Limits, ScoreBound, Zset};
 use super::area::AreaArgs;
 use super::{write_distance, write_point};
 use crate::commands::cost::{PROBE_STEPS, offload_if_expensive};
-use crate::commands::sorted_set::{limits, write_member};
+use crate::commands::sorted_set::{limits, sorted, write_member};
 use crate::commands::{CommandError, CommandResult, Cx, int_arg};
 
 /// The syntax in which a command specifies its search area.
@@ -98,14 +97,13 @@ impl<'a> SearchOptions<'a> {
         let limit = self.count.filter(|_| self.any).unwrap_or(usize::MAX);
         let ranks =
             |(from, to)| set.score_range(ScoreBound::inclusive(from), ScoreBound::exclusive(to));
-        let cells: SmallVec<[_; 9]> = area.score_ranges().map(ranks).collect();
+        // With `ANY`, the first cell often suffices.
+        let cells = || area.score_ranges().map(ranks);
         let mut found = Vec::new();
-        for (examined, (member, score)) in
-            cells.iter().flat_map(|cell| set.iter(cell.clone())).enumerate()
-        {
+        for (examined, (member, score)) in cells().flat_map(|cell| set.iter(cell)).enumerate() {
             if examined == PROBE_STEPS {
                 offload_if_expensive(
-                    cells.iter().map(|cell| cell.len()).sum::<usize>() / 2,
+                    cells().map(|cell| cell.len()).sum::<usize>() / 2,
                     can_offload,
                 )?;
             }
@@ -164,14 +162,14 @@ impl<'a> SearchOptions<'a> {
     }
 
     fn to_zset(&self, found: &[GeoMatch<'_>], unit_m: f64, limits: Limits) -> Zset {
-        let longest = found.iter().map(|found| found.member.len()).max().unwrap_or(0);
-        let mut result = Zset::with_size_hint(found.len(), longest, limits);
-        for found in found {
-            let distance = found.distance / unit_m;
-            let score = if self.store_distances { distance } else { found.score };
-            result.insert(score, found.member.bytes(&mut itoa::Buffer::new()), limits);
-        }
-        result
+        let entry = |found: &GeoMatch<'_>| {
+            let score = if self.store_distances { found.distance / unit_m } else { found.score };
+            (found.member.to_vec(), score)
+        };
+        let mut entries = sorted(found.iter().map(entry).collect());
+        // The cells of a very large area can overlap.
+        entries.dedup();
+        Zset::from_sorted(&entries, limits)
     }
 }
 

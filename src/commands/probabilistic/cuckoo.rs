@@ -408,7 +408,9 @@ fn compact(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let filter = cx.ks.write::<Stored<Cuckoo>>(&key).ok().flatten();
     let filter = filter.ok_or_else(|| raw("Cuckoo filter was not found"))?;
-    offload_if_expensive(probe_steps(filter.bytes() as usize, filter.probes()), cx.can_offload)?;
+    // With one sub-filter, there is nothing to move.
+    let slots = if filter.sub_filter_count() > 1 { filter.bytes() as usize } else { 0 };
+    offload_if_expensive(probe_steps(slots, filter.probes()), cx.can_offload)?;
     filter.compact();
     changed(cx, &key);
     cx.reply.ok();

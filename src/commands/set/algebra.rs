@@ -1,6 +1,5 @@
 //! Set operations that return their result: SINTER, SUNION and SDIFF.
 
-use std::cmp::Reverse;
 use std::collections::HashSet;
 
 use tsubame_base::CompactSort;
@@ -9,7 +8,8 @@ use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, ObjType};
 use tsubame_types::listpack::Value;
 use tsubame_types::set::{LiveSet, Set, SetLimits};
 
-use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
+use crate::commands::cost::{STEPS_PER_UPDATE, net_steps, offload_if_expensive};
+use crate::commands::difference::{Operand, Subtrahend};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -135,6 +135,24 @@ impl<'k> SourceKeys<'k> {
     }
 }
 
+impl<'a> Operand<'a> for LiveSet<'a> {
+    fn len(self) -> usize {
+        self.len_max()
+    }
+
+    fn has(self, member: Value<'_>) -> bool {
+        self.contains_value(member)
+    }
+
+    fn members(self) -> impl Iterator<Item = Value<'a>> {
+        self.iter()
+    }
+}
+
+fn is_same(a: LiveSet<'_>, b: LiveSet<'_>) -> bool {
+    std::ptr::eq(a.stored(), b.stored())
+}
+
 /// Returns the cost of an intersection: each member of the smallest set is looked up in the others.
 pub(super) fn intersection_steps(operands: &[Option<LiveSet<'_>>]) -> usize {
     operands.iter().map(|set| set.map_or(0, LiveSet::len_max)).min().unwrap_or(0) * operands.len()
@@ -142,12 +160,22 @@ pub(super) fn intersection_steps(operands: &[Option<LiveSet<'_>>]) -> usize {
 
 /// Returns the cost of subtracting all other sets from the first.
 pub(super) fn difference_steps(operands: &[Option<LiveSet<'_>>]) -> usize {
-    operands.first().copied().flatten().map_or(0, LiveSet::len_max) * operands.len()
+    minuend(operands).map_or(0, |first| {
+        let others = operands[1..].iter().flatten().copied();
+        net_steps(Subtrahend::steps(others, first.len_max()), operands.len())
+    })
+}
+
+/// Returns the first set of a difference, unless it is missing or is also subtracted.
+fn minuend<'a>(operands: &[Option<LiveSet<'a>>]) -> Option<LiveSet<'a>> {
+    let (first, others) = operands.split_first()?;
+    first.filter(|first| !others.iter().flatten().any(|other| is_same(*first, *other)))
 }
 
 /// Returns the cost of building the union.
 pub(super) fn union_steps(operands: &[Option<LiveSet<'_>>]) -> usize {
-    operands.iter().flatten().map(|set| set.len_max()).sum::<usize>() * STEPS_PER_UPDATE
+    let members: usize = operands.iter().flatten().map(|set| set.len_max()).sum();
+    net_steps(members * STEPS_PER_UPDATE, operands.len())
 }
 
 /// Returns the members of the smallest set, each with whether all other sets contain it.
@@ -158,6 +186,7 @@ pub(super) fn intersection_candidates<'a>(
         operands.iter().copied().collect::<Option<Vec<LiveSet<'_>>>>().unwrap_or_default();
     // Check smaller sets first, because they are more likely to reject a member.
     sets.compact_sort_by_key(|set| set.len_max());
+    sets.dedup_by(|a, b| is_same(*a, *b));
     let members = sets.first().copied().into_iter().flat_map(LiveSet::iter);
     members.map(move |member| (member, sets[1..].iter().all(|set| set.contains_value(member))))
 }
@@ -170,20 +199,24 @@ pub(super) fn visit_intersection<'a>(
     intersection_candidates(operands).all(|(member, is_common)| !is_common || visit(member));
 }
 
+/// Returns the members of the first set, each with whether it is in no other set. The caller
+/// expects to stop after `limit` of them.
+pub(super) fn difference_candidates<'a>(
+    operands: &[Option<LiveSet<'a>>],
+    limit: usize,
+) -> impl Iterator<Item = (Value<'a>, bool)> {
+    let first = minuend(operands);
+    let lookups = first.map_or(0, LiveSet::len_max).min(limit);
+    let others = Subtrahend::new(operands.iter().skip(1).flatten().copied(), lookups);
+    first.into_iter().flat_map(LiveSet::iter).map(move |member| (member, !others.contains(member)))
+}
+
 /// Calls `visit` for each member of the first set that is in no other, until it returns `false`.
 pub(super) fn visit_difference<'a>(
     operands: &[Option<LiveSet<'a>>],
     mut visit: impl FnMut(Value<'a>) -> bool,
 ) {
-    let Some((Some(first), others)) = operands.split_first() else { return };
-    let mut others: Vec<LiveSet<'_>> = others.iter().flatten().copied().collect();
-    // Check larger sets first, because they are more likely to contain the member.
-    others.compact_sort_by_key(|set| Reverse(set.len_max()));
-    for member in first.iter() {
-        if !others.iter().any(|set| set.contains_value(member)) && !visit(member) {
-            return;
-        }
-    }
+    difference_candidates(operands, usize::MAX).all(|(member, is_kept)| !is_kept || visit(member));
 }
 
 /// Calls `visit` once for each member of the union, until it returns `false`.

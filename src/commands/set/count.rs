@@ -6,7 +6,7 @@ use tsubame_types::hll;
 use tsubame_types::set::LiveSet;
 
 use super::algebra::{self, SourceKeys};
-use crate::commands::cost::{count_up_to, offload_if_expensive};
+use crate::commands::cost::{PROBE_STEPS, count_up_to, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -113,12 +113,12 @@ fn sdiffcard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let request = CardArgs::parse(args, false)?;
     let keys = SourceKeys::new(cx, request.keys.iter());
     let operands = keys.operands(&cx.ks)?;
-    offload_if_expensive(algebra::difference_steps(&operands), cx.can_offload)?;
-    let mut count = 0;
-    algebra::visit_difference(&operands, |_| {
-        count += 1;
-        count < request.limit
-    });
+    let steps = algebra::difference_steps(&operands);
+    // The preparation for a high limit can be expensive too.
+    offload_if_expensive(steps, cx.can_offload && request.limit > PROBE_STEPS)?;
+    let found =
+        algebra::difference_candidates(&operands, request.limit).map(|(_, is_kept)| is_kept);
+    let count = count_up_to(found, request.limit, steps, cx.can_offload)?;
     cx.reply.len_int(count);
     Ok(())
 }
@@ -127,8 +127,14 @@ fn sunioncard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let request = CardArgs::parse(args, true)?;
     let keys = SourceKeys::new(cx, request.keys.iter());
     let operands = keys.operands(&cx.ks)?;
-    offload_if_expensive(algebra::union_steps(&operands), cx.can_offload)?;
     let sets = || operands.iter().flatten();
+    if !request.is_approximate
+        && sets().any(|set| set.len_max() >= request.limit && set.count() >= request.limit)
+    {
+        cx.reply.len_int(request.limit);
+        return Ok(());
+    }
+    offload_if_expensive(algebra::union_steps(&operands), cx.can_offload)?;
     let count = match sets().collect::<Vec<_>>()[..] {
         [] => 0,
         [only] => only.count(),

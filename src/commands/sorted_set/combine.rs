@@ -15,7 +15,8 @@ use tsubame_types::zset::Zset;
 
 use super::range::store_result;
 use super::{limits, write_entry, write_members_header};
-use crate::commands::cost::{STEPS_PER_UPDATE, count_up_to, offload_if_expensive};
+use crate::commands::cost::{STEPS_PER_UPDATE, count_up_to, net_steps, offload_if_expensive};
+use crate::commands::difference::{Operand, Subtrahend};
 use crate::commands::set::expire_sources;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
@@ -228,11 +229,11 @@ impl<'a> Source<'a> {
         }
     }
 
-    fn len(self) -> usize {
-        match self {
-            Self::Missing => 0,
-            Self::Zset(set) | Self::Counted(set) => set.len(),
-            Self::Set(set) => set.len_max(),
+    fn is_same(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Zset(a), Self::Zset(b)) => std::ptr::eq(a, b),
+            (Self::Set(a), Self::Set(b)) => std::ptr::eq(a.stored(), b.stored()),
+            _ => false,
         }
     }
 
@@ -252,6 +253,30 @@ impl<'a> Source<'a> {
             Self::Counted(set) => Box::new(set.iter(0..set.len()).map(|(member, _)| (member, 1.0))),
             Self::Set(set) => Box::new(set.iter().map(|member| (member, 1.0))),
         }
+    }
+}
+
+impl<'a> Operand<'a> for Source<'a> {
+    fn len(self) -> usize {
+        match self {
+            Self::Missing => 0,
+            Self::Zset(set) | Self::Counted(set) => set.len(),
+            Self::Set(set) => set.len_max(),
+        }
+    }
+
+    fn has(self, member: Value<'_>) -> bool {
+        self.score(member).is_some()
+    }
+
+    /// Starts at the highest score. ZINTERCARD then reaches its LIMIT as early as in Redis.
+    fn members(self) -> impl Iterator<Item = Value<'a>> {
+        let (sorted, plain) = match self {
+            Self::Missing => (None, None),
+            Self::Zset(set) | Self::Counted(set) => (Some(set.iter_rev(0..set.len())), None),
+            Self::Set(set) => (None, Some(set.iter())),
+        };
+        sorted.into_iter().flatten().map(|(member, _)| member).chain(plain.into_iter().flatten())
     }
 }
 
@@ -397,18 +422,26 @@ fn combine(
         // Start with the smallest input, so that only its members are looked up in the others.
         // Scores are summed in this order.
         weighted.compact_sort_by_key(|(source, _)| source.len());
+    } else if weighted[1..].iter().any(|(other, _)| other.is_same(weighted[0].0)) {
+        weighted[0].0 = Source::Missing;
     }
     let steps = match operation {
         Operation::Union => {
-            weighted.iter().map(|(source, _)| source.len()).sum::<usize>() * STEPS_PER_UPDATE
+            let members: usize = weighted.iter().map(|(source, _)| source.len()).sum();
+            net_steps(members * STEPS_PER_UPDATE, count)
+        }
+        Operation::Difference => {
+            let others = weighted[1..].iter().map(|(source, _)| *source);
+            net_steps(Subtrahend::steps(others, weighted[0].0.len()), count)
         }
         // Each member of the first input is looked up in the others.
-        _ => weighted[0].0.len() * weighted.len(),
+        Operation::Intersection => weighted[0].0.len() * weighted.len(),
     };
     if output == Output::Count {
-        let is_in_all = |member| weighted[1..].iter().all(|(set, _)| set.score(member).is_some());
+        weighted.dedup_by(|(a, _), (b, _)| a.is_same(*b));
+        let is_in_all = |member| weighted[1..].iter().all(|(set, _)| set.has(member));
         let limit = if options.limit == 0 { usize::MAX } else { options.limit };
-        let common = weighted[0].0.entries().map(|(member, _)| is_in_all(member));
+        let common = weighted[0].0.members().map(is_in_all);
         let count = count_up_to(common, limit, steps, cx.can_offload)?;
         cx.reply.len_int(count);
         return Ok(());
@@ -453,7 +486,7 @@ fn combine(
 /// Members and their scores, in sorted set order.
 type Entries = Vec<(Vec<u8>, f64)>;
 
-fn sorted(mut entries: Entries) -> Entries {
+pub(in crate::commands) fn sorted(mut entries: Entries) -> Entries {
     entries.sort_unstable_by(|(a, a_score), (b, b_score)| {
         // Scores are never NaN. `total_cmp` is unsuitable because -0 must equal 0.
         a_score.partial_cmp(b_score).unwrap_or(std::cmp::Ordering::Equal).then_with(|| a.cmp(b))
@@ -494,8 +527,8 @@ fn intersection(sources: &[Weighted<'_>], aggregate: Aggregate) -> Entries {
 
 fn difference(sources: &[Weighted<'_>]) -> Entries {
     let Some(((first, _), others)) = sources.split_first() else { return Vec::new() };
-    let is_only_in_first = |member| others.iter().all(|(other, _)| other.score(member).is_none());
-    let entries = first.entries().filter(|&(member, _)| is_only_in_first(member));
+    let others = Subtrahend::new(others.iter().map(|(other, _)| *other), first.len());
+    let entries = first.entries().filter(|&(member, _)| !others.contains(member));
     sorted(entries.map(|(member, score)| (member.to_vec(), score)).collect())
 }
 

@@ -11,6 +11,7 @@ mod remove;
 mod scan;
 
 pub(super) use self::add::{Request as AddRequest, add_entries};
+pub(super) use self::combine::sorted;
 use tsubame_base::Identity;
 use tsubame_base::protocol::Reply;
 use tsubame_storage::keyspace::FromConfig;

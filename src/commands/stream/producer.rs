@@ -133,11 +133,14 @@ fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("At least one parameter must be specified"));
     }
     let adopted = adopt_limits(stream, configured);
-    let producers = stream.producers_mut();
-    let mut limits = producers.limits;
+    let old = stream.producers().map(|producers| producers.limits);
+    let mut limits = old.unwrap_or_default();
     limits.duration_s = duration_s.unwrap_or(limits.duration_s);
     limits.max_size = max_size.unwrap_or(limits.max_size);
-    producers.set_limits(limits);
+    // In a script, a modification copies all producers.
+    if old != Some(limits) {
+        stream.producers_mut().set_limits(limits);
+    }
     if adopted.is_some() {
         propagate_limits(cx, key.bytes, limits);
     }

@@ -199,11 +199,14 @@ fn getrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.bulk(b"");
         return Ok(());
     };
+    let range = byte_range(value.len(), start, end);
     match value {
-        StrRef::Long(bytes) => {
-            cx.reply.shared_bulk(&bytes.slice(byte_range(bytes.len(), start, end)));
+        // While a reply shares the buffer, a write has to copy all of it. A short range is therefore
+        // copied instead.
+        StrRef::Long(bytes) if range.len() >= bytes.len() / 4 => {
+            cx.reply.shared_bulk(&bytes.slice(range));
         }
-        other => other.with(|bytes| cx.reply.bulk(&bytes[byte_range(bytes.len(), start, end)])),
+        other => other.with(|bytes| cx.reply.bulk(&bytes[range])),
     }
     Ok(())
 }

@@ -62,6 +62,40 @@ fn scan_and_randomkey_delete_expired_keys() {
     assert_replies(client, &[("RANDOMKEY", "$-1"), ("DBSIZE", ":0")]);
 }
 
+/// Rejection sampling must not favor the keys of small shards, also after its bound has changed.
+#[test]
+fn randomkey_is_uniform_if_shards_are_unequal() {
+    let server = start(&["--threads", "2"]);
+    let client = &mut server.client();
+    assert_replies(client, &[("DEBUG POPULATE 3000", "+OK")]);
+    // In the first case, most draws are accepted. In the second one, most calls count all shards.
+    for (tagged, expected) in [(60, 15..110), (3000, 1300..1700), (0, 0..1)] {
+        let fill = "for i = 1, 3000 do redis.call('DEL', '{tag}' .. i) end \
+                    for i = 1, ARGV[1] do redis.call('SET', '{tag}' .. i, 1) end";
+        client.call(&["EVAL", fill, "0", &tagged.to_string()]);
+        let hits = (0..3000).filter(|_| call(client, "RANDOMKEY").contains("{tag}")).count();
+        assert!(expected.contains(&hits), "{hits} draws were among {tagged} keys");
+    }
+}
+
+/// More than 20,000 keys are listed in the background.
+#[test]
+fn keys_with_a_hash_tag_finds_all_matches() {
+    let server = start(&["--threads", "2"]);
+    let client = &mut server.client();
+    assert_replies(client, &[("DEBUG POPULATE 1000", "+OK"), ("SET a{}b 1", "+OK")]);
+    let count = |client: &mut Client, pattern: &str| match client.call(&["KEYS", pattern]) {
+        Reply::Array(names) => names.len(),
+        other => panic!("{other:?}"),
+    };
+    for len in [10, 25_000] {
+        call(client, &format!("DEBUG POPULATE {len} a{{tag}}"));
+        for (pattern, expected) in [("a{tag}*", len), ("a{tag}:7", 1), ("a{}*", 1), ("{tag}*", 0)] {
+            assert_eq!(count(client, pattern), expected, "{pattern}");
+        }
+    }
+}
+
 fn scan_all(client: &mut Client, line: &str) {
     let mut args: Vec<Vec<u8>> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
     loop {

@@ -29,6 +29,8 @@ GET %string
 <GETRANGE|SUBSTR> %string <0 9|-10 -1>
 GETEX %string EX 100000 ; GETEX %string PERSIST
 SETRANGE %string #h x
+GETRANGE %string 0 19999 ; SETRANGE %string 0 m
+RENAME %string %tmp ; SETRANGE %tmp 0 m ; RENAME %tmp %string
 COPY %string %tmp => APPEND %tmp x
 <SET|GETSET|SETNX> %tmp value
 SET %string value NX
@@ -117,6 +119,10 @@ RPUSH %list x ; BRPOP [[ %tmp:#j ]] %list 0
 LINSERT %list BEFORE m000001 x ; LREM %list 1 x
 LINSERT %list AFTER #mid x ; LREM %list -1 x
 LTRIM %list 0 -1
+<LINDEX %numbers #h|LRANGE %numbers #h #h|LRANGE %numbers 0 -1|LPOS %numbers -1|LREM %numbers 0 -1>
+LPUSH %numbers 1000000 ; LPOP %numbers
+COPY %numbers %tmp => <LSET %tmp #h 1|RPOPLPUSH %tmp %tmp|LMOVE %tmp %tmp LEFT LEFT>
+COPY %numbers %tmp => LINSERT %tmp AFTER #h -1 ; LREM %tmp 1 -1
 <RPUSH %longlist x ; RPOP %longlist|LPOS %longlist x|LLEN %longlist|LREM %longlist 1 x>
 LRANGE %list <#n -1|-1000000 4|5 1>
 LINDEX %list #n

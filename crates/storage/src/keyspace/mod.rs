@@ -16,7 +16,7 @@ mod tiering;
 mod transaction;
 mod view;
 
-pub use crate::key::{Key, KeyHint, KeyId, key_slot};
+pub use crate::key::{Key, KeyHint, KeyId, key_slot, pattern_slot};
 pub use bulk::listing::{KeyCollector, KeyNames};
 pub use bulk::loading::DuplicateKey;
 pub use bulk::snapshot::{Block, ColdBytes, EntrySink, RemovedTables};

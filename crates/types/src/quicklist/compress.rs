@@ -6,8 +6,8 @@
 //! the nodes that it changes, and compresses them again before it returns.
 //!
 //! Without that setting, the depth is [`END_DEPTH`]. A node that holds nothing but [`integers`] is
-//! compressed when it enters the interior. Other nodes, and those that a write has changed, are left
-//! to the background (`pending.rs`).
+//! compressed when it enters the interior, unless it has just left it. Other nodes, and those that a
+//! write has changed, are left to the background (`pending.rs`).
 //!
 //! Compression does not change the contents of a node, so rollback and snapshots do not record it.
 
@@ -213,12 +213,22 @@ impl Quicklist {
         let head = head.start.max(changed.end)..head.end.min(len);
         let tail = between(len.saturating_sub(depth), old_len.saturating_sub(depth));
         let tail = tail.start..tail.end.min(changed.start);
+        // A stack whose length oscillates would otherwise compress a node with every other command.
+        let ends = [head.clone(), tail.clone()];
+        let has_shrunk = self.has_shrunk;
+        let is_returning = |index| (0..2).any(|end| has_shrunk[end] && ends[end].contains(&index));
+        for (has_shrunk, _) in self.has_shrunk.iter_mut().zip(&ends).filter(|it| !it.1.is_empty()) {
+            *has_shrunk = len < old_len;
+        }
         let mut node_bytes_max = 0;
         for index in tail.chain(changed.clone()).chain(head) {
             let node = &mut self.nodes[index];
             match interior.contains(&index) {
                 true if compresses_all => node.compress(),
-                true if !changed.contains(&index) && node.compress_integers() => {
+                true if !changed.contains(&index)
+                    && !is_returning(index)
+                    && node.compress_integers() =>
+                {
                     self.has_compressed_nodes = true;
                 }
                 true => node_bytes_max = node_bytes_max.max(node.uncompressed_bytes()),

@@ -64,6 +64,9 @@ pub(super) struct Quicklist {
     may_have_stored_nodes: bool,
     /// A node has been compressed although `list-compress-depth` is 0.
     has_compressed_nodes: bool,
+    /// For the head and the tail, whether the last node that crossed the border of the interior there
+    /// has left it.
+    has_shrunk: [bool; 2],
     /// `None` if no node is ever left for compression in the background.
     pending: Option<Box<Pending>>,
     undo_log: UndoLog<UndoRecord, ListSnapshot>,
@@ -78,6 +81,7 @@ impl Quicklist {
             is_logically_listpack: false,
             may_have_stored_nodes: false,
             has_compressed_nodes: false,
+            has_shrunk: [false; 2],
             pending: None,
             undo_log: UndoLog::default(),
         }

@@ -60,8 +60,8 @@ impl Leaf {
         allocation_bytes(self.0.len().next_multiple_of(GROWTH_BYTES))
     }
 
-    /// Stores an element. [`Leaf::split`] must follow.
-    pub(super) fn set(&mut self, index: u64, value: &[u8]) {
+    /// Stores an element. Returns `true` if the index was unused. [`Leaf::split`] must follow.
+    pub(super) fn set(&mut self, index: u64, value: &[u8]) -> bool {
         let header = header(index, value);
         let old = self.bytes_of(&(index..=index));
         let (start, added) = (old.start, header.len() + value.len());
@@ -75,6 +75,7 @@ impl Leaf {
         self.0[start..start + header.len()].copy_from_slice(&header);
         self.0[start + header.len()..start + added].copy_from_slice(value);
         self.shrink();
+        old.is_empty()
     }
 
     /// Appends an element with the highest index. Returns `false` if it needs another leaf.

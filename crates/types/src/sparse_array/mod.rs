@@ -227,7 +227,7 @@ impl Subtree {
 
     /// Stores an element. Returns the new subtrees that follow this one.
     fn set(&mut self, index: u64, value: &[u8]) -> Vec<Self> {
-        let Span { first, last, .. } = self.span;
+        let Span { first, last, size } = self.span;
         if let Node::Leaf(leaf) = &*self.node
             && !(first..=last).contains(&index)
             && !leaf.has_room_for(value)
@@ -236,11 +236,22 @@ impl Subtree {
             let new = Self::with(index, value);
             return vec![if index > last { new } else { std::mem::replace(self, new) }];
         }
+        // Without a split, the new span follows from the old one.
+        let grown = |count, bytes| Span {
+            first: first.min(index),
+            last: last.max(index),
+            size: Size { count, bytes },
+        };
         let node = Arc::make_mut(&mut self.node);
         let siblings = match node {
             Node::Leaf(leaf) => {
-                leaf.set(index, value);
-                leaf.split().into_iter().map(Node::Leaf).collect()
+                let count = size.count + usize::from(leaf.set(index, value));
+                let siblings = leaf.split();
+                if siblings.is_empty() {
+                    self.span = grown(count, NODE_BYTES + leaf.heap_bytes());
+                    return Vec::new();
+                }
+                siblings.into_iter().map(Node::Leaf).collect()
             }
             Node::Branch(children) => {
                 let mut at = child_for(children, index);
@@ -252,7 +263,16 @@ impl Subtree {
                 {
                     at += 1;
                 }
+                let old = children[at].span.size;
                 let siblings = children[at].set(index, value);
+                if siblings.is_empty() {
+                    let new = children[at].span.size;
+                    self.span = grown(
+                        size.count + new.count - old.count,
+                        size.bytes + new.bytes - old.bytes,
+                    );
+                    return siblings;
+                }
                 children.reserve_exact(siblings.len());
                 children.splice(at + 1..at + 1, siblings);
                 let kept = if index > last { CHILDREN_MAX } else { children.len() / 2 };

@@ -105,9 +105,11 @@ impl Entries {
     }
 
     /// Returns the number of nodes that the radix tree of Redis or Valkey would have for this
-    /// stream.
+    /// stream. For a long stream, it is extrapolated from the first nodes.
     pub fn radix_node_count(&self) -> usize {
-        radix::node_count(self.nodes.keys().copied())
+        const SAMPLES: usize = 128;
+        let count = radix::node_count(self.nodes.keys().copied().take(SAMPLES));
+        count * self.nodes.len().max(SAMPLES) / SAMPLES
     }
 
     /// Returns the heap usage in bytes, estimated from `samples` nodes that are spread evenly.
@@ -213,7 +215,10 @@ impl Entries {
 
     /// Returns the entries with IDs in `from..=to`.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
+        // A reader that has caught up must not scan the last node.
+        let has_entries = from <= self.metadata.last_id;
         self.slots(from, to)
+            .take_while(move |_| has_entries)
             .flat_map(move |(first, slot)| self.read_node(first, slot).entries_from(first, from))
             .take_while(move |entry| entry.id <= to)
     }

@@ -233,7 +233,8 @@ impl Group {
     }
 
     fn unlink_consumer(&mut self, id: ConsumerId) -> Consumer {
-        self.sorted_consumers.retain(|other| *other != id);
+        let index = self.search_consumer(&self.consumer(id).name).expect("the consumer exists");
+        self.sorted_consumers.remove(index);
         self.consumers.remove(id.0 as usize)
     }
 
@@ -292,16 +293,22 @@ impl Group {
         Some(previous)
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self, samples: usize) -> usize {
+        // A sample could miss the consumer that has most entries. It therefore covers only the first
+        // entry of each consumer, and the others are counted together.
+        let (len, owned) = (self.consumers.len(), self.pending.len() - self.unowned.pending.len());
+        let (counted_max, rest) =
+            if len > samples { (1, owned.saturating_sub(len)) } else { (usize::MAX, 0) };
         let consumers = self.consumers().map(|consumer| {
-            let pending = super::btree_bytes::<StreamId>(consumer.pending.len());
+            let pending = super::btree_bytes::<StreamId>(consumer.pending.len().min(counted_max));
             consumer.name.len() + size_of::<Consumer>() + size_of::<ConsumerId>() + pending
         });
         let by_time = self.by_time.as_ref().map_or(0, BTreeSet::len);
         super::btree_bytes::<(StreamId, PendingEntry)>(self.pending.len())
             + super::btree_bytes::<(u64, StreamId)>(by_time)
             + super::btree_bytes::<StreamId>(self.unowned.pending.len())
-            + consumers.sum::<usize>()
+            + super::btree_bytes::<StreamId>(rest)
+            + super::extrapolate(consumers, len, samples)
     }
 
     // --- incremental snapshot -------------------------------------------------------------------

@@ -131,9 +131,10 @@ impl Groups {
         removed.count() > 0
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
-        let groups = self.iter().map(|(name, group)| name.len() + group.heap_bytes());
-        super::btree_bytes::<(Box<[u8]>, Group)>(self.len()) + groups.sum::<usize>()
+    pub(super) fn heap_bytes(&self, samples: usize) -> usize {
+        let groups = self.iter().map(|(name, group)| name.len() + group.heap_bytes(samples));
+        super::btree_bytes::<(Box<[u8]>, Group)>(self.len())
+            + super::extrapolate(groups, self.len(), samples)
     }
 
     // --- rollback -------------------------------------------------------------------------------

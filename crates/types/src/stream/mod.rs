@@ -44,6 +44,13 @@ use tsubame_base::sys::size_class;
 /// for a rollback instead of using an undo log.
 const COPIED_GROUP_ITEMS_MAX: usize = 8;
 
+/// A stream whose node is larger, because of a long entry, is not copied either.
+const COPIED_BYTES_MAX: usize = 16 * 1024;
+
+/// A size estimate measures at least this many groups, consumers and producers. They vary more than
+/// nodes do.
+const ITEM_SAMPLES_MIN: usize = 32;
+
 /// A stream value. Unlike other collections, an empty stream is not deleted.
 #[derive(Debug, Clone, Default)]
 pub struct Stream {
@@ -168,8 +175,11 @@ impl Stream {
 
     /// Returns the heap usage in bytes, estimated from the first `samples` nodes.
     pub fn heap_bytes(&self, samples: usize) -> usize {
-        let producers = self.producers().map_or(0, Producers::heap_bytes);
-        size_of::<Self>() + self.entries.heap_bytes(samples) + self.groups.heap_bytes() + producers
+        let item_samples = samples.max(ITEM_SAMPLES_MIN);
+        size_of::<Self>()
+            + self.entries.heap_bytes(samples)
+            + self.groups.heap_bytes(item_samples)
+            + self.producers().map_or(0, |producers| producers.heap_bytes(item_samples))
     }
 
     /// Formats the complete state, including the encoded nodes.
@@ -198,6 +208,7 @@ impl Stream {
     /// copy instead. If the stream is already recording, does nothing and returns `true`.
     pub fn start_recording(&mut self) -> bool {
         let is_small = self.entries.node_count() <= 1
+            && self.entries.heap_bytes(1) <= COPIED_BYTES_MAX
             && self.producers.is_none()
             && self.groups.len() <= COPIED_GROUP_ITEMS_MAX
             && self.groups.item_count() <= COPIED_GROUP_ITEMS_MAX;
@@ -236,6 +247,12 @@ impl Stream {
             record.revert(&mut self.producers);
         }
     }
+}
+
+/// Estimates the sum of `len` sizes from the first `samples` of them.
+fn extrapolate(sizes: impl Iterator<Item = usize>, len: usize, samples: usize) -> usize {
+    let sum = sizes.take(samples).sum::<usize>() as u64;
+    (sum * len as u64).checked_div(len.min(samples) as u64).unwrap_or(0) as usize
 }
 
 /// Estimates the heap usage of a standard library B-tree with `len` elements inserted in order. Its

@@ -36,6 +36,9 @@ impl IdmpLimits {
     }
 }
 
+/// A scan of this many IIDs is faster than a binary search, in which each step is a lookup.
+const SCANNED_IIDS_MAX: usize = 32;
+
 /// The recent IIDs of one producer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProducerIids {
@@ -83,6 +86,9 @@ impl ProducerIids {
 
     /// Returns the number of IIDs from `cutoff_ms` or later.
     fn count(&self, cutoff_ms: u64) -> usize {
+        if self.by_iid.len() <= SCANNED_IIDS_MAX {
+            return self.by_iid.values().filter(|id| id.ms >= cutoff_ms).count();
+        }
         self.order.len() - self.order.partition_point(|name| self.by_iid[name].ms < cutoff_ms)
     }
 }
@@ -198,7 +204,7 @@ impl Producers {
         }
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
+    pub(super) fn heap_bytes(&self, samples: usize) -> usize {
         let name = |name: &[u8]| name.len() + 2 * size_of::<usize>();
         let iids = |iids: &ProducerIids| -> usize {
             let names: usize = iids.order.iter().map(|iid| name(iid)).sum();
@@ -209,7 +215,7 @@ impl Producers {
         let all = self.iter_after(None).map(|(producer, all)| name(producer) + iids(all));
         size_of::<Self>()
             + super::btree_bytes::<(Arc<[u8]>, Arc<ProducerIids>)>(self.len())
-            + all.sum::<usize>()
+            + super::extrapolate(all, self.len(), samples)
     }
 }
 

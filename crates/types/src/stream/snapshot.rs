@@ -68,7 +68,7 @@ impl Stream {
             self.entries.undo_log.snapshot()
             && self.producers.as_ref().is_some_and(|live| Arc::ptr_eq(live, &snapshot.producers))
         {
-            sink.record_retained(snapshot.producers.heap_bytes() as i64);
+            sink.record_retained(snapshot.producers.heap_bytes(usize::MAX) as i64);
         }
     }
 

@@ -65,7 +65,7 @@ impl GroupsSnapshot {
         if group.has_snapshot()
             && let Some(slot) = self.touched.get_mut(name)
         {
-            self.sink.record_retained(group.heap_bytes() as i64);
+            self.sink.record_retained(group.heap_bytes(usize::MAX) as i64);
             *slot = Some(Box::new(group));
         }
     }

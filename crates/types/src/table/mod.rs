@@ -288,6 +288,22 @@ impl<P: Pointer> Table<P> {
             + segments.map(Segment::allocated_bytes).sum::<usize>()
     }
 
+    /// Like [`Table::allocated_bytes`], but samples the segments of a large table.
+    pub fn estimated_bytes(&self) -> usize {
+        const SAMPLE_BITS: u32 = 5;
+        let directory = Directory::from_word(self.root).filter(|it| it.depth() > SAMPLE_BITS + 1);
+        let Some(directory) = directory.filter(|_| self.nested_count == 0) else {
+            return self.allocated_bytes();
+        };
+        // A segment of local depth `d` covers 2^-d of the hashes.
+        let extrapolate = |index: u64| {
+            let segment = directory.segment(index << (64 - SAMPLE_BITS));
+            (segment.allocated_bytes() as u64) << depth_of(segment.word())
+        };
+        let sum: u64 = (0..1 << SAMPLE_BITS).map(extrapolate).sum();
+        directory.allocated_bytes() + (sum >> SAMPLE_BITS) as usize
+    }
+
     /// First stage of a batched lookup: prefetches the home bucket of `hash`.
     #[inline]
     pub fn prefetch_bucket(&self, hash: u64) {

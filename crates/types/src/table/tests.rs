@@ -645,6 +645,8 @@ fn cost_is_bounded_for_any_insertion_or_removal_order() {
             check_invariants(&table);
             let bytes = table.allocated_bytes();
             assert!(bytes < count * 13 + 6000, "{case}: {bytes} bytes");
+            let estimate = table.estimated_bytes();
+            assert!(estimate.abs_diff(bytes) <= bytes / 5, "{case}: {estimate} of {bytes} bytes");
             assert!(hashes.iter().all(|&hash| table.contains(hash, &key_for(hash))), "{case}");
             for (index, &hash) in hashes.iter().enumerate() {
                 emptying.measure(&mut table, hash, |table| {

@@ -306,7 +306,7 @@ impl Zset {
             Repr::Packed(pack) => pack.heap_bytes(),
             Repr::Tree(large) => {
                 size_of::<LargeZset>()
-                    + large.members.allocated_bytes()
+                    + large.members.estimated_bytes()
                     + large.tree.heap_bytes()
                     + large.member_bytes
             }
@@ -446,12 +446,20 @@ impl Zset {
     /// Returns the ranks of the members with scores from `min` to `max`.
     pub fn score_range(&self, min: ScoreBound, max: ScoreBound) -> Range<usize> {
         let (first, end) = (min.first_key(), max.end_key());
-        let rank = |bound| match &self.repr {
-            Repr::Packed(pack) => packed::rank_by(pack, |score, _| order_key(score) < bound),
-            Repr::Tree(large) => large.tree.rank(Bound::Key(bound)),
-        };
-        let start = rank(first);
-        start..if end > first { rank(end) } else { start }
+        match &self.repr {
+            Repr::Packed(pack) => {
+                let mut start = 0;
+                let end = packed::rank_by(pack, |score, _| {
+                    start += usize::from(order_key(score) < first);
+                    order_key(score) < end.max(first)
+                });
+                start..end
+            }
+            Repr::Tree(large) => {
+                let start = large.tree.rank(Bound::Key(first));
+                start..if end > first { large.tree.rank(Bound::Key(end)) } else { start }
+            }
+        }
     }
 
     /// Returns the ranks of the members in the lexicographic range from `min` to `max`.

@@ -50,6 +50,9 @@ impl ShardCount {
     fn add(&self, db: u16, delta: [i64; 2]) {
         if let Some((totals, shard)) = &self.totals {
             totals.record(*shard, db, delta);
+            if delta[0] > 0 {
+                totals.record_shard_keys(self.get(false).wrapping_add_signed(delta[0]));
+            }
         }
         for (count, delta) in self.keys.iter().zip(delta) {
             count

@@ -149,7 +149,7 @@ impl Db {
         }
     }
 
-    pub(crate) fn table_id(&self, slot: u16) -> TableId {
+    pub fn table_id(&self, slot: u16) -> TableId {
         match self.layout {
             Layout::Single => 0,
             Layout::PerSlot { shard_bits } => usize::from(slot) >> shard_bits,

@@ -5,12 +5,19 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
+use rand::Rng;
 use tsubame_base::shard::{SHARDS_MAX, ShardSet};
+use tsubame_types::table::Table;
 
+use super::counts::find_rank;
 use crate::keyspace::view::Keyspace;
+use crate::object::entry::Entry;
 
 /// Databases whose numbers are equal modulo this share a set of occupied shards.
 pub(crate) const DB_CLASSES: u16 = 16;
+
+/// [`Keyspace::random_table`] counts the keys of all shards after this many rejected draws.
+const DRAWS_MAX: usize = 64;
 
 thread_local! {
     static UNPUBLISHED: RefCell<CountChanges> = const { RefCell::new(CountChanges::NONE) };
@@ -29,6 +36,8 @@ pub struct KeyTotals {
     /// The numbers of groups that have begun and ended. See [`KeyTotals::begin_group`].
     groups: [AtomicU64; 2],
     occupied: [ShardHints; DB_CLASSES as usize],
+    /// An upper bound for the number of keys in one shard.
+    shard_keys_max: ShardKeysMax,
     /// The shards that may have blocked clients.
     pub blocking: ShardHints,
 }
@@ -37,6 +46,11 @@ pub struct KeyTotals {
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct ShardHints([AtomicU64; SHARDS_MAX / 64]);
+
+/// Every insertion reads this, so it does not share a cache line with counters.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct ShardKeysMax(AtomicU64);
 
 /// The changes to the key counts that the running work of a thread has not committed yet.
 #[derive(Debug)]
@@ -59,6 +73,7 @@ impl KeyTotals {
             blessed_keys,
             groups,
             occupied,
+            shard_keys_max: ShardKeysMax::default(),
             blocking,
         }
     }
@@ -158,6 +173,15 @@ impl KeyTotals {
         });
     }
 
+    /// Records the number of keys in a latched shard that has grown.
+    #[inline]
+    pub(crate) fn record_shard_keys(&self, keys: u64) {
+        // The margin makes writes to the shared cache line rare.
+        if keys > self.shard_keys_max.0.load(Ordering::Relaxed) {
+            self.shard_keys_max.0.fetch_max(keys + keys / 8, Ordering::Relaxed);
+        }
+    }
+
     /// Records a change to the counts of a database in a latched shard.
     #[inline]
     pub(crate) fn record(&self, shard: usize, db: u16, delta: [i64; 2]) {
@@ -232,6 +256,46 @@ impl Keyspace<'_> {
     /// Returns the shards that may have keys of a database.
     pub fn occupied_shards(&self, db: u16) -> ShardSet {
         self.store.totals.occupied(db).load()
+    }
+
+    /// Returns a table of the selected database, with a probability that is proportional to its
+    /// length, or `None` if there are no keys. All shards must be held.
+    pub fn random_table(&mut self, rng: &mut impl Rng) -> Option<&Table<Entry>> {
+        let (shard, rank) = self.draw_rank(rng).or_else(|| self.count_and_draw_rank(rng))?;
+        let db = self.shard(shard).db(self.db);
+        db.table(db.counts.table_of_rank(rank, false))
+    }
+
+    /// Draws a shard and a rank within it by rejection sampling. Returns `None` if that is unlikely
+    /// to succeed, or has not.
+    fn draw_rank(&self, rng: &mut impl Rng) -> Option<(usize, u64)> {
+        let (totals, shards) = (&self.store.totals, self.store.shards.count());
+        let bound = totals.shard_keys_max.0.load(Ordering::Relaxed).max(1);
+        if ((totals.get(self.db, false) * DRAWS_MAX) as u64) < bound * shards as u64 {
+            return None;
+        }
+        (0..DRAWS_MAX)
+            .map(|_| (rng.random_range(0..shards), rng.random_range(0..bound)))
+            .find(|&(shard, rank)| rank < self.shard(shard).db(self.db).len() as u64)
+    }
+
+    /// Also tightens the hints, which deletions leave as they are.
+    fn count_and_draw_rank(&mut self, rng: &mut impl Rng) -> Option<(usize, u64)> {
+        let (db, mut total, mut keys_max) = (self.db, 0, 0);
+        let shards = self.occupied_shards(db);
+        for shard in shards.iter() {
+            self.forget_if_empty(shard, db);
+            total += self.shard(shard).db(db).len() as u64;
+        }
+        // With few shards, counting them is cheaper than finding a new bound.
+        if shards.iter().nth(DRAWS_MAX).is_some() {
+            self.store.counts.iter().for_each(|count| keys_max = count.get(false).max(keys_max));
+            self.store.totals.shard_keys_max.0.store(keys_max, Ordering::Relaxed);
+        }
+        let mut rank = rng.random_range(0..total.max(1));
+        let lens = shards.iter().map(|shard| self.shard(shard).db(db).len() as u64);
+        let index = find_rank(lens, &mut rank)?;
+        Some((shards.iter().nth(index)?, rank))
     }
 
     /// Removes a latched shard from the occupied ones if it has no keys there. Deletions leave that
