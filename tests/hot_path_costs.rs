@@ -308,6 +308,9 @@ fn selecting_little_from_a_large_value_costs_as_much_as_from_a_small_one() {
             "redis.call('RPUSH', 'list:@', i)",
             "redis.call('ARSET', 'array:@', i, 'text')",
         ];
+        let add = "for t = 4 * i, 4 * i + 3 do redis.call('TS.ADD', 's', t, 1) end";
+        run(stream, &format!("TS.CREATE series:{size}"));
+        fill(stream, len, &add.replace("'s'", &format!("'series:{size}'")));
         fill(stream, len, &statements.join(" ").replace('@', size).replace('#', &len.to_string()));
         run(stream, &format!("CF.RESERVE cuckoo:{size} {}", 10 * len));
     }
@@ -331,6 +334,7 @@ fn selecting_little_from_a_large_value_costs_as_much_as_from_a_small_one() {
         "SORT zset:@ BY nosort LIMIT # 5",
         "ARGREP array:@ - + MATCH ex LIMIT 5",
         "CF.COMPACT cuckoo:@",
+        "TS.RANGE series:@ - + COUNT 1 AGGREGATION max 100",
     ] {
         assert!(!is_offloaded(command), "{command}");
     }
@@ -347,7 +351,11 @@ fn commands_with_many_small_inputs_are_not_offloaded() {
     fill(stream, 2000, "redis.call('SADD', 'input:' .. i % 200, i)");
     run(stream, "CONFIG SET set-max-intset-entries 512 set-max-listpack-entries 128");
     let keys = Vec::from_iter((0..200).map(|n| format!("input:{n}"))).join(" ");
-    for command in ["SDIFF minuend", "ZDIFF 201 minuend", "SDIFFCARD 201 minuend"] {
+    fill(stream, 60_000, "redis.call('SADD', 'disjoint:' .. i % 100, 'm' .. i)");
+    let disjoint = Vec::from_iter((0..100).map(|n| format!("disjoint:{n}"))).join(" ");
+    let differences = ["SDIFF minuend", "ZDIFF 201 minuend", "SDIFFCARD 201 minuend"];
+    let intersections = ["SINTER", "ZINTER 100", "SINTERCARD 100"].map(|it| (it, &disjoint));
+    for (command, keys) in differences.map(|it| (it, &keys)).into_iter().chain(intersections) {
         let allocations = increase(&ALLOCATIONS, || run(stream, &format!("{command} {keys}")));
         assert!(allocations < 100, "{command}: {allocations} allocations");
     }

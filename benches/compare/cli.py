@@ -14,6 +14,7 @@ with pip. Missing peers, tools and data are reported as skipped.
 
 The suites `json`, `probabilistic`, `search`, `search-shapes` and `time-series` need
 TSUBAME_REDIS_STACK: a program that starts Redis with those modules.
+The suite `sweep` uses it too, and skips the module types without it.
 The suite `strong` needs Go, and `h2load` from nghttp2 for the comparison with etcd.
 The suite `feed` needs Go, and Valgrind to count instructions.
 The suite `tiered` needs 15 GB in TMPDIR (default /tmp), which must be on the disk to measure.

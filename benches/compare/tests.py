@@ -81,7 +81,7 @@ class RoundsTest(unittest.TestCase):
         results.save = lambda: None
         results.start_run(DETAILS)
         return session.Session(Product("Tsubame", Path()), [], None, None, session.SIZES["full"],
-                               None, "", results, True, plan, "suite")
+                               None, "", results, True, plan, suite="suite")
 
     def simulate(self, *speeds: float, seconds=0, run=None, cell="cell") -> metrics.Comparison:
         """Has noise like that of a small virtual machine: jitter, a slow mode and a drift."""

@@ -108,14 +108,15 @@ pub fn list_search_steps(list: &List, value: &[u8], rank: i64) -> usize {
 /// Counts the `true` items, up to `limit`. If the limit is not reached within [`PROBE_STEPS`]
 /// items, `steps`, the cost of the full scan, decides whether to offload.
 pub fn count_up_to(
-    mut matches: impl Iterator<Item = bool>,
+    matches: impl Iterator<Item = bool>,
     limit: usize,
     steps: usize,
     can_offload: bool,
 ) -> Result<usize, CommandError> {
+    let mut matches = matches.peekable();
     let early_count =
         matches.by_ref().take(PROBE_STEPS).filter(|is_match| *is_match).take(limit).count();
-    if early_count == limit {
+    if early_count == limit || matches.peek().is_none() {
         return Ok(early_count);
     }
     offload_if_expensive(steps, can_offload)?;

@@ -100,7 +100,7 @@ impl<'a> View<'a> {
     /// Estimates the work of a query, in samples written to a reply.
     pub fn cost(&self, query: &Query) -> usize {
         let chunks = self.samples.chunks_in(&self.range(query));
-        let samples = chunks.map(|index| self.samples.info(index).count as usize);
+        let samples = chunks.clone().map(|index| self.samples.info(index).count as usize);
         let is_filtered = query.timestamps.is_some() || query.values.is_some();
         let Some(Aggregation { buckets, reports_empty, .. }) = query.aggregation else {
             let mut total = 0;
@@ -115,7 +115,19 @@ impl<'a> View<'a> {
         let end = self.samples.last().map_or(0, |last| last.timestamp).min(*query.range.end());
         let start = self.samples.info(0).first_timestamp.max(*query.range.start());
         let results = query.count.min((end.saturating_sub(start) / buckets.duration) as usize);
-        let samples: usize = samples.sum();
+        // A chunk with samples of several buckets completes at least one of them.
+        let (mut samples, mut completed) = (0, 0);
+        for step in 0..chunks.len() {
+            let index = if query.is_reverse { chunks.end - 1 - step } else { chunks.start + step };
+            let chunk = self.samples.info(index);
+            samples += chunk.count as usize;
+            let span = chunk.last_timestamp.saturating_sub(chunk.first_timestamp);
+            completed += usize::from(span >= buckets.duration && !is_filtered);
+            // The first chunk can start outside the range.
+            if completed > query.count {
+                break;
+            }
+        }
         let results = if reports_empty { results } else { results.min(samples) };
         results.saturating_mul(query.width()).saturating_add(samples / 8)
     }

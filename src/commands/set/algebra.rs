@@ -8,8 +8,8 @@ use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, ObjType};
 use tsubame_types::listpack::Value;
 use tsubame_types::set::{LiveSet, Set, SetLimits};
 
-use crate::commands::cost::{STEPS_PER_UPDATE, net_steps, offload_if_expensive};
-use crate::commands::difference::{Operand, Subtrahend};
+use crate::commands::cost::{OFFLOAD_THRESHOLD, STEPS_PER_UPDATE, net_steps, offload_if_expensive};
+use crate::commands::operands::{self, Operand, Subtrahend};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -155,7 +155,23 @@ fn is_same(a: LiveSet<'_>, b: LiveSet<'_>) -> bool {
 
 /// Returns the cost of an intersection: each member of the smallest set is looked up in the others.
 pub(super) fn intersection_steps(operands: &[Option<LiveSet<'_>>]) -> usize {
+    match intersection_steps_max(operands) {
+        steps @ ..OFFLOAD_THRESHOLD => steps,
+        _ => operands::intersection_steps(by_length(operands).iter().copied()),
+    }
+}
+
+/// Like [`intersection_steps`], but reads no member.
+pub(super) fn intersection_steps_max(operands: &[Option<LiveSet<'_>>]) -> usize {
     operands.iter().map(|set| set.map_or(0, LiveSet::len_max)).min().unwrap_or(0) * operands.len()
+}
+
+/// Returns the sets in ascending order of length, or none if one is missing. Smaller sets are more
+/// likely to reject a member.
+fn by_length<'a>(operands: &[Option<LiveSet<'a>>]) -> Vec<LiveSet<'a>> {
+    let mut sets = operands.iter().copied().collect::<Option<Vec<_>>>().unwrap_or_default();
+    sets.compact_sort_by_key(|set| set.len_max());
+    sets
 }
 
 /// Returns the cost of subtracting all other sets from the first.
@@ -182,10 +198,7 @@ pub(super) fn union_steps(operands: &[Option<LiveSet<'_>>]) -> usize {
 pub(super) fn intersection_candidates<'a>(
     operands: &[Option<LiveSet<'a>>],
 ) -> impl Iterator<Item = (Value<'a>, bool)> {
-    let mut sets =
-        operands.iter().copied().collect::<Option<Vec<LiveSet<'_>>>>().unwrap_or_default();
-    // Check smaller sets first, because they are more likely to reject a member.
-    sets.compact_sort_by_key(|set| set.len_max());
+    let mut sets = by_length(operands);
     sets.dedup_by(|a, b| is_same(*a, *b));
     let members = sets.first().copied().into_iter().flat_map(LiveSet::iter);
     members.map(move |member| (member, sets[1..].iter().all(|set| set.contains_value(member))))

@@ -103,8 +103,12 @@ fn sintercard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let keys = SourceKeys::new(cx, request.keys.iter());
     let operands = keys.operands(&cx.ks)?;
     let found = algebra::intersection_candidates(&operands).map(|(_, is_common)| is_common);
-    let common =
-        count_up_to(found, request.limit, algebra::intersection_steps(&operands), cx.can_offload)?;
+    let common = count_up_to(
+        found,
+        request.limit,
+        algebra::intersection_steps_max(&operands),
+        cx.can_offload,
+    )?;
     cx.reply.len_int(common);
     Ok(())
 }

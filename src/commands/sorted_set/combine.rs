@@ -16,7 +16,7 @@ use tsubame_types::zset::Zset;
 use super::range::store_result;
 use super::{limits, write_entry, write_members_header};
 use crate::commands::cost::{STEPS_PER_UPDATE, count_up_to, net_steps, offload_if_expensive};
-use crate::commands::difference::{Operand, Subtrahend};
+use crate::commands::operands::{Operand, Subtrahend, intersection_steps};
 use crate::commands::set::expire_sources;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
@@ -435,7 +435,8 @@ fn combine(
             net_steps(Subtrahend::steps(others, weighted[0].0.len()), count)
         }
         // Each member of the first input is looked up in the others.
-        Operation::Intersection => weighted[0].0.len() * weighted.len(),
+        Operation::Intersection if output == Output::Count => weighted[0].0.len() * count,
+        Operation::Intersection => intersection_steps(weighted.iter().map(|(source, _)| *source)),
     };
     if output == Output::Count {
         weighted.dedup_by(|(a, _), (b, _)| a.is_same(*b));

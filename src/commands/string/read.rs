@@ -201,8 +201,8 @@ fn getrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let range = byte_range(value.len(), start, end);
     match value {
-        // While a reply shares the buffer, a write has to copy all of it. A short range is therefore
-        // copied instead.
+        // While a reply shares the buffer, a write has to copy all of it. A short range is
+        // therefore copied instead.
         StrRef::Long(bytes) if range.len() >= bytes.len() / 4 => {
             cx.reply.shared_bulk(&bytes.slice(range));
         }

@@ -3,6 +3,9 @@
 A *series* is one workload in one variation, at each size. `--only` selects series by the name
 `WORKLOAD (VARIATION)`. Every measurement is written to target/bench/sweep.tsv. The suite fails if
 it has a finding that is not a listed exception.
+
+The templates of the differential tests are not used. They draw small values and invalid arguments
+at random, whereas a workload must select a known part of a large value, and be repeatable.
 """
 
 import re
@@ -120,7 +123,7 @@ def run(session: Session) -> None:
     except Skipped as reason:
         session.results.add_skipped(f"sweep of the module types ({reason})")
     TABLE.parent.mkdir(parents=True, exist_ok=True)
-    TABLE.write_text("workload\tvariation\tsize\tTsubame, µs\tpeer, µs\tratio\n", encoding="utf-8")
+    TABLE.write_text("workload\tvariation\tsize\tTsubame_us\tpeer_us\tratio\n", encoding="utf-8")
     measured = []
     try:
         for mode in dict.fromkeys(variation.mode for variation in VARIATIONS):
@@ -230,7 +233,8 @@ def report(session: Session, measured: list[Series]) -> None:
             continue
         if unjustified := [size for size in sizes if not exception(series, size)]:
             grown = list(filter(series.grows_at, unjustified))
-            (growing if grown else slow).append((series, min(grown or unjustified, key=series.ratio)))
+            worst = min(grown or unjustified, key=series.ratio)
+            (growing if grown else slow).append((series, worst))
         else:
             excepted.append((series, min(sizes, key=series.ratio)))
     for title, findings in (("Costs that grow faster than the peer's", growing),
@@ -253,8 +257,8 @@ def report(session: Session, measured: list[Series]) -> None:
 
 
 def exception(series: Series, size: int) -> str:
-    return next((f"[{document}]" for pattern, document in EXCEPTIONS.items()
-                 if re.search(pattern, series.cell(size))), "")
+    return next((f"[{document}]" for pattern, document, ratio_min in EXCEPTIONS
+                 if re.search(pattern, series.cell(size)) and series.ratio(size) >= ratio_min), "")
 
 
 SUITE = Suite(

@@ -86,12 +86,12 @@ def labeled_series(key: str, n: int):
 
 def vectors(key: str, n: int):
     for i in range(min(n, INDEXED_MAX)):
-        yield ("VADD", key, "VALUES", 4, *((i + 1) * factor % 1009 - 500 for factor in (7, 61, 331)),
-               i % 997, member(i), "EF", 20, "SETATTR", f'{{"n":{i}}}')
+        vector = *((i + 1) * factor % 1009 - 500 for factor in (7, 61, 331)), i % 997
+        yield "VADD", key, "VALUES", 4, *vector, member(i), "EF", 20, "SETATTR", f'{{"n":{i}}}'
 
 
 def index(key: str, n: int):
-    yield "FT.CREATE", key, "PREFIX", 1, f"{key}:", "SCHEMA", "t", "TEXT", "g", "TAG", "n", "NUMERIC"
+    yield "FT.CREATE", key, "PREFIX", 1, f"{key}:", *"SCHEMA t TEXT g TAG n NUMERIC".split()
     for i in range(min(n, INDEXED_MAX)):
         yield "HSET", f"{key}:{i}", "t", f"common {member(i)}", "g", i % 5, "n", i
 
@@ -122,6 +122,8 @@ VALUES = {
     "set": collection("SADD", only_member),
     # It has half of the members of `set`.
     "otherset": collection("SADD", lambda i, n: (member(i + n // 2),)),
+    # It has 60 times as many members, none of which are in another key.
+    "disjoint": lambda key, n: batches(("SADD", key), ((f"{key}:{i}",) for i in range(60 * n))),
     "intset": collection("SADD", lambda i, n: (i,)),
     "zset": collection("ZADD", lambda i, _: (i, member(i))),
     "otherzset": collection("ZADD", lambda i, n: (i, member(i + n // 2))),

@@ -170,6 +170,7 @@ SSCAN %<set|intset> 0 <|MATCH none*>
 <SINTER|SDIFF> %set %otherset [[ %intset.#j ]]
 SDIFF %set [[ %intset.#j ]] %otherset
 SUNION [[ %intset.#j ]]
+<SINTER|SINTERCARD #k|ZINTER #k> [[ %disjoint.#j ]]
 <SINTER %set %set %set|SUNION %set|SUNION %set %set|SDIFF %set %otherset %set|SDIFF %set>
 SINTERCARD <1 %set|3 %set %otherset %tmp>
 SINTERCARD 2 <%set %otherset|%set %set|%set %set.small> <|LIMIT 5>
@@ -356,6 +357,7 @@ TS.CREATE %tmp#i LABELS kind temporary
 TS.CREATE %tmp => TS.CREATERULE %series %tmp AGGREGATION avg 10 ; TS.DELETERULE %series %tmp
 <TS.RANGE|TS.REVRANGE> %series <- +|#h #h|- + COUNT 5|- + FILTER_BY_TS #h|- + FILTER_BY_VALUE 3 3>
 <TS.RANGE|TS.REVRANGE> %series - + <|COUNT 2> AGGREGATION avg 5
+TS.RANGE %series - + FILTER_BY_VALUE 0 50 COUNT 5
 <TS.MRANGE|TS.MREVRANGE> - + COUNT 5 FILTER key= %series <|GROUPBY key REDUCE max>
 <TS.MGET FILTER|TS.QUERYINDEX|TS.MRANGE - + FILTER> <|id#n=5> all= %labeled
 <TS.NRANGE|TS.NREVRANGE> 2 %series %series.small - + COUNT 5 ~ TS.RANGE %series - + COUNT 5
@@ -387,18 +389,26 @@ OTHER_GROUPS = "cluster", "connection", "pubsub", "scripting", "server", "transa
 
 # The commands of the other groups that need no workload, with the reason.
 UNMEASURED = {
-    r"migrate|wait|waitaof": "needs another server or a disk; see the suites operations and breadth",
+    r"migrate|wait|waitaof": "needs another server or a disk, as in the suite `operations`",
     r"bitconvert|bitroarop|ts\.shardquery|ft\._.*": "is internal, or an alias for replication",
     r"pfdebug|pfselftest": "is for debugging",
     r"ft\.(create|alter|dropindex|alias.*|config|synupdate|del)": "manages an index",
     r"ft\.(cursor|hybrid)": "continues or combines the queries of FT.AGGREGATE and FT.SEARCH",
 }
 
-# The costs that a document in docs/decisions/ justifies, by a pattern for the workload.
-EXCEPTIONS = {
-    r"^(KEYS|SCAN) .*, 10 elements$": "breadth-costs.md",
-    r"^DUMP %(stream|pending)": "stream-nodes.md",
-}
+# The costs that a document in docs/decisions/ justifies: a pattern for the name of the measurement,
+# the document, and the lowest ratio that it explains.
+EXCEPTIONS = [
+    (r"^(KEYS|SCAN) .*, 10 elements$", "breadth-costs.md", 0.2),
+    (r"^DUMP %(stream|pending)", "stream-nodes.md", 0.1),
+    # Chunks are compressed with `pco`, so a read decodes a whole one, and DUMP converts all.
+    (r"^DUMP %series", "data-type-costs.md", 0.03),
+    (r"^TS\.(RANGE|REVRANGE|ADD|DEL) %series", "data-type-costs.md", 0.2),
+    # A label query makes a lookup in each shard.
+    (r"^TS\.\w+ .*id#n=5", "data-type-costs.md", 0.2),
+    # The elements of arrays and JSON documents are stored as text.
+    (r"^(AROP|DUMP %array|JSON\.)", "data-type-costs.md", 0.15),
+]
 
 
 @dataclass(frozen=True)

@@ -6,8 +6,8 @@
 //! the nodes that it changes, and compresses them again before it returns.
 //!
 //! Without that setting, the depth is [`END_DEPTH`]. A node that holds nothing but [`integers`] is
-//! compressed when it enters the interior, unless it has just left it. Other nodes, and those that a
-//! write has changed, are left to the background (`pending.rs`).
+//! compressed when it enters the interior, unless it has just left it. Other nodes, and those that
+//! a write has changed, are left to the background (`pending.rs`).
 //!
 //! Compression does not change the contents of a node, so rollback and snapshots do not record it.
 

@@ -64,8 +64,8 @@ pub(super) struct Quicklist {
     may_have_stored_nodes: bool,
     /// A node has been compressed although `list-compress-depth` is 0.
     has_compressed_nodes: bool,
-    /// For the head and the tail, whether the last node that crossed the border of the interior there
-    /// has left it.
+    /// For the head and the tail, whether the last node that crossed the border of the interior
+    /// there has left it.
     has_shrunk: [bool; 2],
     /// `None` if no node is ever left for compression in the background.
     pending: Option<Box<Pending>>,

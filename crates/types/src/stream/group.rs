@@ -294,8 +294,8 @@ impl Group {
     }
 
     pub(super) fn heap_bytes(&self, samples: usize) -> usize {
-        // A sample could miss the consumer that has most entries. It therefore covers only the first
-        // entry of each consumer, and the others are counted together.
+        // A sample could miss the consumer that has most entries. It therefore covers only the
+        // first entry of each consumer, and the others are counted together.
         let (len, owned) = (self.consumers.len(), self.pending.len() - self.unowned.pending.len());
         let (counted_max, rest) =
             if len > samples { (1, owned.saturating_sub(len)) } else { (usize::MAX, 0) };

@@ -1,7 +1,4 @@
-//! The algorithm of SDIFF, ZDIFF and their variants.
-//!
-//! Searching each of K inputs for each of N members would take N × K steps. Small inputs are
-//! therefore merged into one table, so that the cost is at most proportional to all members.
+//! What the differences and intersections of sets and sorted sets share.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -9,7 +6,7 @@ use std::collections::HashSet;
 use tsubame_base::CompactSort;
 use tsubame_types::listpack::Value;
 
-use super::cost::STEPS_PER_UPDATE;
+use super::cost::{OFFLOAD_THRESHOLD, STEPS_PER_UPDATE, net_steps};
 
 /// A set or a sorted set.
 pub(super) trait Operand<'a>: Copy {
@@ -19,7 +16,29 @@ pub(super) trait Operand<'a>: Copy {
     fn members(self) -> impl Iterator<Item = Value<'a>>;
 }
 
+/// Returns the cost of an intersection whose inputs are in ascending order of length.
+///
+/// The first input that lacks a member ends its search, so many inputs often cost little more than
+/// two. If that decides about offloading, a sample of the members is searched.
+pub(super) fn intersection_steps<'a, T: Operand<'a>>(
+    mut operands: impl ExactSizeIterator<Item = T> + Clone,
+) -> usize {
+    const SAMPLES: usize = 16;
+    let count = operands.len();
+    let Some(smallest) = operands.next() else { return 0 };
+    let steps_max = net_steps(smallest.len() * count, count);
+    if steps_max < OFFLOAD_THRESHOLD || smallest.len() >= OFFLOAD_THRESHOLD {
+        return steps_max;
+    }
+    let stride = smallest.len().div_ceil(SAMPLES);
+    let steps = |member| 1 + operands.clone().take_while(|other| other.has(member)).count();
+    net_steps(smallest.members().step_by(stride).map(steps).sum::<usize>() * stride, count)
+}
+
 /// The members that a difference removes from its first input.
+///
+/// Searching each of K inputs for each of N members would take N × K steps. Small inputs are
+/// therefore merged into one table, so that the cost is at most proportional to all members.
 pub(super) struct Subtrahend<'a, T> {
     merged: HashSet<Value<'a>, ahash::RandomState>,
     searched: Vec<T>,
