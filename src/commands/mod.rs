@@ -17,6 +17,7 @@ pub mod hyperloglog;
 pub mod json;
 pub mod list;
 mod module_args;
+mod operands;
 pub mod probabilistic;
 pub mod pubsub;
 pub mod random_args;

@@ -105,7 +105,7 @@ impl<E: Element> ElementTable<E> {
     /// all).
     pub fn heap_bytes(&self, samples: usize) -> usize {
         allocation_bytes(size_of::<Self>())
-            + self.table.allocated_bytes()
+            + self.table.estimated_bytes()
             + self.index.as_ref().map_or(0, |index| index.heap_bytes())
             + estimate_allocations(self.element_bytes, self.iter().map(|it| it.size()), samples)
     }
