@@ -47,7 +47,7 @@ pub(in crate::dispatch) struct BackgroundSweep {
 
 #[derive(Debug)]
 struct ShardPass {
-    shard: usize,
+    shard: u16,
     position: SweepPosition,
     /// Another pass has been requested since this one started.
     repeats: bool,
@@ -251,9 +251,12 @@ impl Executor {
                 return TaskProgress::More;
             }
             let balance = counted_balance();
-            let Some(step) =
-                self.run_sweep_step(shard, &mut position, Sweep::Background, &mut compressor)
-            else {
+            let Some(step) = self.run_sweep_step(
+                shard.into(),
+                &mut position,
+                Sweep::Background,
+                &mut compressor,
+            ) else {
                 self.worker.cron.sweep.shards.rotate_left(1);
                 return TaskProgress::Stopped(Stop::Retry);
             };
@@ -278,7 +281,9 @@ impl BackgroundSweep {
         self.shards.iter_mut().for_each(|pass| pass.repeats = true);
         let mut running = Vec::from_iter(self.shards.iter().map(|pass| pass.shard));
         running.sort_unstable();
-        for shard in shards.filter(|shard| running.binary_search(shard).is_err()) {
+        for shard in
+            shards.map(|shard| shard as u16).filter(|shard| running.binary_search(shard).is_err())
+        {
             let position = SweepPosition::default();
             self.shards.push_back(ShardPass { shard, position, repeats: false });
         }
