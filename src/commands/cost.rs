@@ -6,6 +6,7 @@ use tsubame_base::sys::fault_injection;
 use tsubame_storage::keyspace::KeyRef;
 use tsubame_types::list::List;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
+use tsubame_types::set::LiveSet;
 
 use super::CommandError;
 use super::CommandResult;
@@ -54,8 +55,15 @@ pub fn offload_if_expensive(steps: usize, can_offload: bool) -> CommandResult {
 }
 
 /// Returns the part of `steps` that offloading saves the worker, which has to hand over each key.
+/// A very long command is offloaded even if that saves little, because it holds latches meanwhile.
 pub fn net_steps(steps: usize, keys: usize) -> usize {
-    steps.saturating_sub(keys.saturating_sub(FEW_KEYS) * STEPS_PER_OFFLOADED_KEY)
+    let handover = keys.saturating_sub(FEW_KEYS) * STEPS_PER_OFFLOADED_KEY;
+    steps.saturating_sub(handover.min(2 * OFFLOAD_THRESHOLD))
+}
+
+/// Returns the cost of skipping the expired members of a set, which an iteration does silently.
+pub fn expired_steps(set: LiveSet<'_>) -> usize {
+    set.len_max() - set.count()
 }
 
 /// Returns the cost of sampling `count` of `len` elements. A negative count allows repetitions.

@@ -24,6 +24,9 @@ use super::listpack::{self, Listpack, Value};
 use super::snapshot::{IncrementalSnapshot, SnapshotSink};
 use super::table::{self, Ref, hash_bytes};
 
+/// A write to an [`ExpiryPack`] searches it twice, so it has a lower limit than other listpacks.
+const EXPIRING_FIELDS_MAX: usize = 128;
+
 /// The limits up to which a hash stays a listpack (`hash-max-listpack-*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HashLimits {
@@ -181,15 +184,20 @@ impl Hash {
     /// faster than a search of the listpack for each field.
     pub fn try_pack(&mut self, limits: &HashLimits) {
         let is_short = |it: Item<'_>| it.0.len().max(it.1.len()) <= limits.listpack_value;
-        if matches!(self, Self::Table(fields) if fields.should_pack(limits.listpack_entries))
+        let len_max = limits.listpack_entries.min(EXPIRING_FIELDS_MAX);
+        if matches!(self, Self::Table(fields) if fields.should_pack(len_max))
             && self.iter_all().all(is_short)
         {
-            self.convert_to_pack();
+            self.convert_for_expiry();
         }
     }
 
-    fn convert_to_pack(&mut self) {
-        *self = Self::Expiring(self.iter_all().collect());
+    /// Converts to the form for expiry times that suits the number of fields.
+    fn convert_for_expiry(&mut self) {
+        match self.len() {
+            ..=EXPIRING_FIELDS_MAX => *self = Self::Expiring(self.iter_all().collect()),
+            _ => _ = self.convert_to_table(),
+        }
     }
 
     pub fn get(&self, name: &[u8], now_ms: u64) -> Option<Value<'_>> {
@@ -231,7 +239,7 @@ impl Hash {
         now_ms: u64,
     ) -> SetOutcome {
         if matches!((&*self, ttl), (Self::Listpack(_), Ttl::At(_))) {
-            self.convert_to_pack();
+            self.convert_for_expiry();
         }
         let fits = |pack: &Listpack| {
             let new_bytes = pack.bytes().saturating_add(name.len()).saturating_add(value.len());
@@ -241,7 +249,8 @@ impl Hash {
             Self::Listpack(pack) if fits(pack) => pack,
             Self::Expiring(pack) if fits(pack.as_listpack()) => {
                 let outcome = pack.set(name, value, ttl, now_ms);
-                if outcome == SetOutcome::New && pack.len() > limits.listpack_entries {
+                let len_max = limits.listpack_entries.min(EXPIRING_FIELDS_MAX);
+                if outcome == SetOutcome::New && pack.len() > len_max {
                     self.convert_to_table();
                 }
                 return outcome;
@@ -296,7 +305,7 @@ impl Hash {
             Self::Listpack(pack) if expiry.is_none() => pack.find(name, 1).map(|_| None),
             Self::Listpack(pack) => {
                 pack.find(name, 1)?;
-                self.convert_to_pack();
+                self.convert_for_expiry();
                 self.set_expiry(name, expiry, now_ms)
             }
             Self::Expiring(pack) => pack.set_expiry(name, expiry, now_ms),

@@ -219,9 +219,18 @@ pub(super) fn difference_candidates<'a>(
     limit: usize,
 ) -> impl Iterator<Item = (Value<'a>, bool)> {
     let first = minuend(operands);
-    let lookups = first.map_or(0, LiveSet::len_max).min(limit);
-    let others = Subtrahend::new(operands.iter().skip(1).flatten().copied(), lookups);
-    first.into_iter().flat_map(LiveSet::iter).map(move |member| (member, !others.contains(member)))
+    let len = first.map_or(0, LiveSet::len_max);
+    let prepare = |lookups| Subtrahend::new(operands.iter().skip(1).flatten().copied(), lookups);
+    let mut lookups = len.min(limit);
+    let mut others = prepare(lookups);
+    first.into_iter().flat_map(LiveSet::iter).enumerate().map(move |(index, member)| {
+        // Fewer members remain than expected, so it pays to merge larger inputs.
+        if index == lookups {
+            lookups = len.min((index + 1).saturating_mul(8));
+            others = prepare(lookups);
+        }
+        (member, !others.contains(member))
+    })
 }
 
 /// Calls `visit` for each member of the first set that is in no other, until it returns `false`.

@@ -6,7 +6,7 @@ use tsubame_types::hll;
 use tsubame_types::set::LiveSet;
 
 use super::algebra::{self, SourceKeys};
-use crate::commands::cost::{PROBE_STEPS, count_up_to, offload_if_expensive};
+use crate::commands::cost::{PROBE_STEPS, count_up_to, expired_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -102,6 +102,7 @@ fn sintercard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let request = CardArgs::parse(args, false)?;
     let keys = SourceKeys::new(cx, request.keys.iter());
     let operands = keys.operands(&cx.ks)?;
+    offload_if_mostly_expired(&operands, cx.can_offload)?;
     let found = algebra::intersection_candidates(&operands).map(|(_, is_common)| is_common);
     let common = count_up_to(
         found,
@@ -117,6 +118,7 @@ fn sdiffcard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let request = CardArgs::parse(args, false)?;
     let keys = SourceKeys::new(cx, request.keys.iter());
     let operands = keys.operands(&cx.ks)?;
+    offload_if_mostly_expired(&operands[..1], cx.can_offload)?;
     let steps = algebra::difference_steps(&operands);
     // The preparation for a high limit can be expensive too.
     offload_if_expensive(steps, cx.can_offload && request.limit > PROBE_STEPS)?;
@@ -154,6 +156,12 @@ fn sunioncard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     cx.reply.len_int(count.min(request.limit));
     Ok(())
+}
+
+/// The probe of [`count_up_to`] does not see the expired members of the smallest of these sets.
+fn offload_if_mostly_expired(sets: &[Option<LiveSet<'_>>], can_offload: bool) -> CommandResult {
+    let smallest = sets.iter().min_by_key(|set| set.map(LiveSet::len_max)).copied().flatten();
+    smallest.map_or(Ok(()), |set| offload_if_expensive(expired_steps(set), can_offload))
 }
 
 /// Estimates the size of the union with a HyperLogLog, which needs at most 16 KB for any input.

@@ -15,7 +15,9 @@ use tsubame_types::zset::Zset;
 
 use super::range::store_result;
 use super::{limits, write_entry, write_members_header};
-use crate::commands::cost::{STEPS_PER_UPDATE, count_up_to, net_steps, offload_if_expensive};
+use crate::commands::cost::{
+    STEPS_PER_UPDATE, count_up_to, expired_steps, net_steps, offload_if_expensive,
+};
 use crate::commands::operands::{Operand, Subtrahend, intersection_steps};
 use crate::commands::set::expire_sources;
 use crate::commands::{
@@ -440,6 +442,9 @@ fn combine(
     };
     if output == Output::Count {
         weighted.dedup_by(|(a, _), (b, _)| a.is_same(*b));
+        if let Source::Set(set) = weighted[0].0 {
+            offload_if_expensive(expired_steps(set), cx.can_offload)?;
+        }
         let is_in_all = |member| weighted[1..].iter().all(|(set, _)| set.has(member));
         let limit = if options.limit == 0 { usize::MAX } else { options.limit };
         let common = weighted[0].0.members().map(is_in_all);

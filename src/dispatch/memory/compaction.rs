@@ -31,6 +31,7 @@ const BYTES_PER_VISIT: u64 = 64;
 /// While the keyspace changes, all workers together visit at most this many entries for each change.
 /// A light load would otherwise cost less than the search for its few values.
 const VISITS_PER_CHANGE: u64 = 16;
+const BYTES_PER_CHANGE: u64 = 256;
 
 /// The state of a worker's background sweep.
 #[derive(Debug, Default)]
@@ -51,21 +52,25 @@ pub(in crate::dispatch) struct BackgroundSweep {
 /// Decides how many entries the background sweep of a worker may visit without finding work.
 #[derive(Debug, Default)]
 struct Pace {
-    /// The changes of all workers at the last tick, and the Unix time at which that number last grew.
-    changes: u64,
+    /// The changes, keys and pending memory of the server at the last tick.
+    counts: [u64; 3],
+    /// The Unix time of the last change.
     changed_ms: u64,
     /// The visits of all workers that those changes still allow.
     credit: u64,
 }
 
 impl Pace {
-    fn record(&mut self, changes: u64, key_count: u64, now_ms: u64) {
-        let added = changes.saturating_sub(std::mem::replace(&mut self.changes, changes));
-        if added > 0 {
+    /// Loading and reads create work too, so the growth of the other two numbers counts as changes.
+    fn record(&mut self, changes: u64, key_count: u64, pending_bytes: u64, now_ms: u64) {
+        let counts = [changes, key_count, pending_bytes / BYTES_PER_CHANGE];
+        let old = std::mem::replace(&mut self.counts, counts);
+        if changes != old[0] {
             self.changed_ms = now_ms;
-            let credit_max = (key_count * VISITS_PER_CHANGE).max(VISITS_PER_SECOND);
-            self.credit = (self.credit + added * VISITS_PER_CHANGE).min(credit_max);
         }
+        let added = counts.iter().zip(old).map(|(new, old)| new.saturating_sub(old)).max();
+        let credit_max = (key_count * VISITS_PER_CHANGE).max(VISITS_PER_SECOND);
+        self.credit = (self.credit + added.unwrap_or(0) * VISITS_PER_CHANGE).min(credit_max);
     }
 
     /// Adds the visits of one tick to those that are left.
@@ -241,7 +246,8 @@ impl Executor {
             return 0;
         }
         let (changes, hz) = (server.total(|it| it.dirty.get()), ticks_per_second(&server.config));
-        state.pace.record(changes, server.engine.store.key_count() as u64, self.now_ms);
+        let key_count = server.engine.store.key_count();
+        state.pace.record(changes, key_count, compaction.pending_bytes(), self.now_ms);
         state.visits =
             state.pace.refill(state.visits, server.worker_count() as u64, hz, self.now_ms);
         if state.visits > 0 { BACKGROUND_PERCENT } else { 0 }
@@ -339,12 +345,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn loaded_keys_and_expanded_values_pay_for_visits_too() {
+        for (key_count, pending_bytes) in [(10_000, 0), (0, 1 << 20)] {
+            let mut pace = Pace::default();
+            pace.record(1, key_count, pending_bytes, 5000);
+            assert_eq!(pace.refill(0, 4, 1, 5000), BUSY_VISITS_PER_SECOND);
+        }
+    }
+
+    #[test]
     fn light_load_pays_for_few_visits() {
-        let (mut pace, mut changes, mut now_ms) = (Pace::default(), 0, 1_000_000);
+        let mut pace = Pace { counts: [0, 1_000_000, 0], ..Pace::default() };
+        let (mut changes, mut now_ms) = (0, 1_000_000);
         let mut visits_in_a_second = |changes_per_tick: u64| -> u64 {
             let ticks = (0..10).map(|_| {
                 (changes, now_ms) = (changes + changes_per_tick, now_ms + 100);
-                pace.record(changes, 1_000_000, now_ms);
+                pace.record(changes, 1_000_000, 0, now_ms);
                 pace.refill(0, 4, 10, now_ms)
             });
             ticks.sum()

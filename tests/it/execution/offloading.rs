@@ -432,3 +432,26 @@ fn exec_fails_if_a_watched_key_expires_during_an_offloaded_read() {
     assert_eq!(call(&mut other, "EXEC"), "*-1");
     client.read().expect("a reply");
 }
+
+#[test]
+fn large_inputs_are_offloaded_in_any_shape() {
+    let server = Server::start(&["--threads", "1", "--enable-debug-command", "yes"]);
+    let client = &mut server.client();
+    let fill = "for k = 1, 1000 do local members = {} for m = 1, 20 do members[m] = k * 20 + m end \
+                redis.call('SADD', 's' .. k, unpack(members)) \
+                redis.call('SADDEX', 'expired', 'PX', 1, 'MEMBERS', 20, unpack(members)) end";
+    call(client, "DEBUG SET-ACTIVE-EXPIRE 0");
+    assert_eq!(client.call(&["EVAL", fill, "0"]), Reply::Null);
+    wait_until("the members expire", || call(client, "SISMEMBER expired 20020") == ":0");
+    let keys = String::from_iter((1..=1000).map(|k| format!(" s{k}")));
+    for line in [&format!("SUNIONCARD 1000{keys}"), "SINTERCARD 1 expired", "ZINTERCARD 1 expired"]
+    {
+        let parked = |client: &mut Client| {
+            let threads = call(client, "INFO threads");
+            threads.split(',').find(|field| field.starts_with("parked=")).map(str::to_owned)
+        };
+        let before = parked(client);
+        assert!(call(client, line).starts_with(':'));
+        assert_ne!(parked(client), before, "{line:.20}");
+    }
+}

@@ -485,7 +485,10 @@ impl<'a> HashBuilder<'a> {
         value: &[u8],
         expires_at_ms: Option<u64>,
     ) -> Result<(), RdbError> {
-        if expires_at_ms.is_some_and(|at| at < self.expiry_cutoff_ms) {
+        // No command can set such a time, so it could not be propagated.
+        if expires_at_ms.is_some_and(|at| i64::try_from(at).is_err()) {
+            return Err(INVALID_EXPIRY);
+        } else if expires_at_ms.is_some_and(|at| at < self.expiry_cutoff_ms) {
             self.has_expired = true;
             return Ok(());
         }

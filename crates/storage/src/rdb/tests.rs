@@ -338,6 +338,9 @@ fn invalid_values_are_rejected() {
     for (kind, value) in [(16, pack(&["a"])), (17, pack(&["a", "1", "b"]))] {
         assert_eq!(error_of(kind, &value), "truncated listpack", "type {kind}");
     }
+    let far_expiry = [&u64::MAX.to_le_bytes()[..], b"\x01\x01\x01a\x01x"].concat();
+    let error = read_one(b"REDIS0012", b"", 24, &far_expiry).expect_err("no command sets it");
+    assert_eq!(error, "invalid field expiry time");
     assert_eq!(error_of(17, &pack(&["a", "x"])), "score is not a number");
     assert_eq!(
         error_of(5, &[b"\x01\x01a", &f64::NAN.to_le_bytes()[..]].concat()),
