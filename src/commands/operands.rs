@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn small_inputs_are_read_once_and_large_ones_are_searched() {
         let small = (0..100).map(|n| 5 * n..5 * n + 5);
-        let (ranges, accesses) = (Vec::from_iter(small.chain([900..100_000])), Cell::new(0));
+        let (ranges, accesses) =
+            (Vec::from_iter(small.chain(std::iter::once(900..100_000))), Cell::new(0));
         let subtrahend = Subtrahend::new(ranges.iter().map(|it| Counted(it, &accesses)), 1000);
         assert_eq!((0..1000).filter(|n| !subtrahend.contains(Value::Int(*n))).count(), 400);
         assert_eq!(accesses.get(), 500 + 500);

@@ -28,11 +28,6 @@ const BUSY_VISITS_PER_SECOND: u64 = 4000;
 const VISITS_PER_SECOND: u64 = 40_000;
 const BYTES_PER_VISIT: u64 = 64;
 
-/// While the keyspace changes, all workers together visit at most this many entries for each change.
-/// A light load would otherwise cost less than the search for its few values.
-const VISITS_PER_CHANGE: u64 = 16;
-const BYTES_PER_CHANGE: u64 = 256;
-
 /// The state of a worker's background sweep.
 #[derive(Debug, Default)]
 pub(in crate::dispatch) struct BackgroundSweep {
@@ -44,44 +39,10 @@ pub(in crate::dispatch) struct BackgroundSweep {
     needs_another_pass: bool,
     /// The entries that it may still visit.
     visits: u64,
-    pace: Pace,
+    /// The changes of all workers at the last tick.
+    changes: u64,
     /// Only worker 0 uses this.
     write_only: WriteOnlyDetector,
-}
-
-/// Decides how many entries the background sweep of a worker may visit without finding work.
-#[derive(Debug, Default)]
-struct Pace {
-    /// The changes, keys and pending memory of the server at the last tick.
-    counts: [u64; 3],
-    /// The Unix time of the last change.
-    changed_ms: u64,
-    /// The visits of all workers that those changes still allow.
-    credit: u64,
-}
-
-impl Pace {
-    /// Loading and reads create work too, so the growth of the other two numbers counts as changes.
-    fn record(&mut self, changes: u64, key_count: u64, pending_bytes: u64, now_ms: u64) {
-        let counts = [changes, key_count, pending_bytes / BYTES_PER_CHANGE];
-        let old = std::mem::replace(&mut self.counts, counts);
-        if changes != old[0] {
-            self.changed_ms = now_ms;
-        }
-        let added = counts.iter().zip(old).map(|(new, old)| new.saturating_sub(old)).max();
-        let credit_max = (key_count * VISITS_PER_CHANGE).max(VISITS_PER_SECOND);
-        self.credit = (self.credit + added.unwrap_or(0) * VISITS_PER_CHANGE).min(credit_max);
-    }
-
-    /// Adds the visits of one tick to those that are left.
-    fn refill(&mut self, visits: u64, worker_count: u64, hz: u64, now_ms: u64) -> u64 {
-        if now_ms.abs_diff(self.changed_ms) >= REPEAT_MS {
-            return VISITS_PER_SECOND.min(visits + VISITS_PER_SECOND / hz);
-        }
-        let added = (BUSY_VISITS_PER_SECOND / hz).min(self.credit / worker_count);
-        self.credit -= added * worker_count;
-        BUSY_VISITS_PER_SECOND.min(visits + added)
-    }
 }
 
 #[derive(Debug)]
@@ -245,12 +206,11 @@ impl Executor {
         if state.shards.is_empty() {
             return 0;
         }
-        let (changes, hz) = (server.total(|it| it.dirty.get()), ticks_per_second(&server.config));
-        let key_count = server.engine.store.key_count();
-        state.pace.record(changes, key_count, compaction.pending_bytes(), self.now_ms);
-        state.visits =
-            state.pace.refill(state.visits, server.worker_count() as u64, hz, self.now_ms);
-        if state.visits > 0 { BACKGROUND_PERCENT } else { 0 }
+        let changes = server.total(|worker| worker.dirty.get());
+        let is_busy = std::mem::replace(&mut state.changes, changes) != changes;
+        let rate = if is_busy { BUSY_VISITS_PER_SECOND } else { VISITS_PER_SECOND };
+        state.visits = rate.min(state.visits + rate / ticks_per_second(&server.config));
+        BACKGROUND_PERCENT
     }
 
     fn detect_write_only_cache(&mut self) {
@@ -343,34 +303,6 @@ impl UrgentSweep {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn loaded_keys_and_expanded_values_pay_for_visits_too() {
-        for (key_count, pending_bytes) in [(10_000, 0), (0, 1 << 20)] {
-            let mut pace = Pace::default();
-            pace.record(1, key_count, pending_bytes, 5000);
-            assert_eq!(pace.refill(0, 4, 1, 5000), BUSY_VISITS_PER_SECOND);
-        }
-    }
-
-    #[test]
-    fn light_load_pays_for_few_visits() {
-        let mut pace = Pace { counts: [0, 1_000_000, 0], ..Pace::default() };
-        let (mut changes, mut now_ms) = (0, 1_000_000);
-        let mut visits_in_a_second = |changes_per_tick: u64| -> u64 {
-            let ticks = (0..10).map(|_| {
-                (changes, now_ms) = (changes + changes_per_tick, now_ms + 100);
-                pace.record(changes, 1_000_000, 0, now_ms);
-                pace.refill(0, 4, 10, now_ms)
-            });
-            ticks.sum()
-        };
-        assert_eq!(visits_in_a_second(5), 50 * VISITS_PER_CHANGE / 4);
-        assert_eq!(visits_in_a_second(5000), BUSY_VISITS_PER_SECOND);
-        assert_eq!(visits_in_a_second(1), BUSY_VISITS_PER_SECOND, "the credit of a burst remains");
-        visits_in_a_second(0);
-        assert_eq!(visits_in_a_second(0), VISITS_PER_SECOND);
-    }
 
     #[test]
     fn new_pass_does_not_wait_for_a_slow_shard() {
