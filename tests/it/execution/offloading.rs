@@ -441,7 +441,7 @@ fn large_inputs_are_offloaded_in_any_shape() {
                 redis.call('SADD', 's' .. k, unpack(members)) \
                 redis.call('SADDEX', 'expired', 'PX', 1, 'MEMBERS', 20, unpack(members)) end";
     call(client, "DEBUG SET-ACTIVE-EXPIRE 0");
-    assert_eq!(client.call(&["EVAL", fill, "0"]), Reply::Null);
+    assert_eq!(client.call(&["EVAL", fill, "0"]), Reply::NullBulk);
     wait_until("the members expire", || call(client, "SISMEMBER expired 20020") == ":0");
     let keys = String::from_iter((1..=1000).map(|k| format!(" s{k}")));
     for line in [&format!("SUNIONCARD 1000{keys}"), "SINTERCARD 1 expired", "ZINTERCARD 1 expired"]

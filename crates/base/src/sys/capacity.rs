@@ -207,7 +207,9 @@ mod tests {
         let mut check = CapacityCheck::before_sleep();
         check.visit(&mut output);
         check.visit_scratch(&mut input, 4);
-        assert_eq!(check.excess(), 2 * SLEEPING_EXCESS_BYTES);
+        assert_eq!(output.capacity(), RETAINED_BYTES_MAX + SLEEPING_EXCESS_BYTES);
+        // The allocator rounds each buffer up by a quarter.
+        assert_eq!(check.excess(), 5 * RETAINED_BYTES_MAX / 4);
         assert_eq!(input.len(), 4 * RETAINED_BYTES_MAX + SLEEPING_EXCESS_BYTES);
     }
 }

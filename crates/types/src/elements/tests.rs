@@ -179,19 +179,32 @@ fn draws_are_uniform_whatever_has_expired() {
 #[test]
 fn small_values_stay_packed() {
     let mut values = Values::default();
-    for n in 0..=200 {
+    for n in 0..=120 {
         assert!(n == 0 || matches!(values.hash, Hash::Expiring(_)));
         assert!(n == 0 || matches!(values.set, Set::Expiring(_)));
-        values.put(n.to_string().as_bytes(), Some(9), 200);
+        values.put(n.to_string().as_bytes(), Some(9), 120);
     }
     for (listpack_entries, listpack_value, fits) in
-        [(200, 3, false), (201, 2, false), (201, 3, true)]
+        [(120, 3, false), (121, 2, false), (121, 3, true)]
     {
         values.hash.try_pack(&HashLimits { listpack_entries, listpack_value });
         values.set.try_pack(&SetLimits { intset_entries: 0, listpack_entries, listpack_value });
         assert_eq!(matches!(values.hash, Hash::Expiring(_)), fits);
         assert_eq!(matches!(values.set, Set::Expiring(_)), fits);
         values.check(0, 5, &mut StdRng::seed_from_u64(0));
+    }
+}
+
+#[test]
+fn hash_with_hundreds_of_fields_and_a_ttl_is_a_table() {
+    for (len, ttl_from) in [(129, 0), (300, 299)] {
+        let (mut hash, limits) = (Hash::new(), HashLimits::default());
+        for n in 0..len {
+            let ttl = if n >= ttl_from { Ttl::At(9) } else { Ttl::Clear };
+            hash.set(n.to_string().as_bytes(), b"", ttl, &limits, 0);
+        }
+        hash.try_pack(&limits);
+        assert!(matches!(hash, Hash::Table(_)) && hash.len() == len);
     }
 }
 
