@@ -42,7 +42,7 @@ def main() -> int:
     for number in signal.SIGTERM, signal.SIGHUP:
         signal.signal(number, lambda *_: sys.exit(1))
     # A part of the default run must not replace the published one.
-    is_trial = (options.size != "full" or options.trace
+    is_trial = (options.size != "full" or options.trace or options.keys
                 or (options.plan and (options.only or options.no_peers)))
     output = options.output or (tools.TARGET / "bench" if is_trial else ROOT)
     default, reference = report.read(output)
@@ -88,6 +88,8 @@ def parse_options() -> argparse.Namespace:
     add("--trace", type=path, action="append", default=[], metavar="FILE",
         help="replay this trace in the suite `misses`: a line `KEY [SIZE]` for each lookup, as text "
              "or .xz; writes to target/bench")
+    add("--keys", type=int, metavar="N",
+        help="use this many keys in the suite `recovery`; writes to target/bench")
     add("--report", action="store_true", help="only generate the documents from the JSON files")
     add("--output", type=path, metavar="DIR", help="write README.md and docs/ in this directory")
     add("--server", type=path, metavar="PATH", help="Tsubame binary (default: a release build)")
@@ -126,7 +128,7 @@ def start_session(options: argparse.Namespace, results: Results) -> Session:
         print(f"warning: other programs are using {busy:.1f} CPUs", file=sys.stderr)
     session = Session(tsubame, peers, tools.find_redis_benchmark(found["Redis"]),
                       options.tsubame_bench, size, options.rounds or size.rounds, options.only,
-                      results, options.no_peers, options.plan, options.trace)
+                      results, options.no_peers, options.plan, options.trace, options.keys)
     details = {
         "Servers": ", ".join(tools.version_of(product.program) for product in session.products),
         "Tsubame build": ("given with --server" if options.server else "release profile")

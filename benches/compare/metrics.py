@@ -35,6 +35,8 @@ METRICS = {
     "recall_percent": Metric("Recall of the 10 nearest", "%", higher_is_better=True),
     "item_bytes": Metric("Memory per item", "bytes"),
     "resident_mb": Metric("Resident memory", "MB"),
+    "peak_mb": Metric("Peak resident memory", "MB"),
+    "file_mb": Metric("Size of the file", "MB"),
     "read_bytes": Metric("Disk reads per request", "bytes"),
     "write_bytes": Metric("Disk writes per request", "bytes"),
     "amplification": Metric("Write amplification", "times"),

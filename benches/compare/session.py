@@ -59,6 +59,8 @@ class Session:
     plan: dict[str, list[str]] | None = None
     # These replace the generated workloads of the suite `misses`.
     traces: list[Path] = field(default_factory=list)
+    # This replaces the number of keys in the suite `recovery`.
+    keys: int | None = None
     suite: str = ""
     is_sweep: bool = False
     # The suite and name of each planned cell that has not been started.

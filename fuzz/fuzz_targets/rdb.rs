@@ -11,7 +11,7 @@ use tsubame_storage::aof::commands::RecordWriter;
 use tsubame_storage::keyspace::Entry;
 use tsubame_storage::keyspace::value::register_extension_types;
 use tsubame_storage::rdb::{
-    Checksum, Decoded, Encoder, Format, Item, Parser, dump, dump_functions, restore,
+    Checksum, Decoded, Encoder, Format, Item, NATIVE_FORMAT, Parser, RdbError, SharedData, dump, dump_functions, restore,
     restore_functions,
 };
 use tsubame_types::Limits;
@@ -31,6 +31,7 @@ const LIMITS: fn() -> Limits = || Limits {
 fuzz_target!(init: register_extension_types(Box::new([&array::TYPE])), |input: (u8, &[u8])| {
     match input {
         (0, file) => check_file(file),
+        (1, file) => _ = check_native_file(file),
         (version, content) => check_payload(version, content),
     }
 });
@@ -58,6 +59,32 @@ fn check_file(file: &[u8]) {
         }
     }
     assert!(parser.position() <= file.len() as u64);
+}
+
+/// Every value that is accepted must be usable. The checksums are ignored.
+fn check_native_file(file: &[u8]) -> Result<(), RdbError> {
+    let mut parser = Parser::new(file).accepting_native();
+    parser.version()?;
+    let (mut parser, mut shared) = (parser.without_checksum(), SharedData::default());
+    let check = |decoded| {
+        let Decoded::Entry(entry) = decoded else { return };
+        let encoder = Encoder { format: NATIVE_FORMAT, compress: false };
+        let payload = dump(&encoder, entry.expanded().value()).expect("all types are supported");
+        assert!(restore(&payload, b"key", None, &LIMITS(), 0, true).is_ok(), "{entry:?}");
+    };
+    loop {
+        match parser.next()? {
+            Item::Extension(extension, value) => shared.add(extension, &value)?,
+            Item::Key(record) => check(record.decode(&LIMITS(), 1000)?),
+            Item::Block(mut block) => {
+                while let Some((decoded, _)) = block.decode_next(&shared, &LIMITS(), 1000)? {
+                    check(decoded);
+                }
+            }
+            Item::End => return Ok(()),
+            _ => {}
+        }
+    }
 }
 
 /// Decodes the same bytes as function libraries.

@@ -204,6 +204,12 @@ pub fn usable_bytes(limit: u64) -> u64 {
     limit - reserve(limit)
 }
 
+/// Returns the soft limit for the replay of an AOF that has `used` bytes so far, on a server without
+/// a limit. Only its reserve may then be pending.
+pub fn replay_limit(used: u64) -> u64 {
+    (used + reserve(used)).max(32 * SAMPLE_BYTES)
+}
+
 /// Returns the memory that the unsent replies of all clients may take, on a server with this much.
 pub fn reply_budget(limit: u64) -> u64 {
     large_part(limit).max(REPLY_BYTES_MIN)

@@ -32,7 +32,9 @@ pub fn check_element_ttl(cx: &Cx<'_>, kind: ObjType) -> CommandResult {
 /// run again under the barrier.
 pub fn find_problem(cx: &Cx<'_>, value: RdbFormat) -> Result<Option<String>, Stop> {
     let (format, name) = (resolve_format(cx.server, value), value.word());
-    if format.has_member_ttls() || !may_have_field_ttls() {
+    if let Some(problem) = cx.server.config.rdb_format_problem(value) {
+        Ok(Some(problem.to_owned()))
+    } else if format.has_member_ttls() || !may_have_field_ttls() {
         Ok(None)
     } else if cx.ks.holds_all() {
         Ok(find_obstacle(&cx.ks, format).map(|Obstacle { kind, db, key }| {

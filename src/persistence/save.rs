@@ -357,7 +357,7 @@ fn write_file(
         create_temp_file(&temp_path).map_err(|error| SaveError::Open(temp_path.clone(), error))?;
     let options = SnapshotOptions {
         encoder: rdb_encoder(server),
-        header: Header::Oldest,
+        header: file_header(server),
         has_checksum: config.rdbchecksum.get(),
         at_snapshot_point: Box::new(move |executor| {
             // This runs under the barrier, so any write after the callback follows the snapshot
@@ -403,9 +403,9 @@ pub(super) struct IncrementalFsyncFile {
 }
 
 impl IncrementalFsyncFile {
-    /// Completes a snapshot with [`Header::Oldest`], and syncs the file.
+    /// Writes the final magic string of a snapshot, and syncs the file.
     pub(super) fn finish_rdb(&self, point: &SnapshotPoint) -> io::Result<()> {
-        self.file.write_all_at(point.format.magic(), 0)?;
+        self.file.write_all_at(point.magic, 0)?;
         self.file.sync_all()
     }
 
@@ -445,10 +445,19 @@ pub fn rdb_encoder(server: &Server) -> Encoder {
     Encoder { format, compress: server.config.rdbcompression.get() }
 }
 
-/// Returns the format that a value of `rdb-format` selects.
+/// Returns the header of the dump and of an AOF base.
+pub(super) fn file_header(server: &Server) -> Header {
+    if server.config.rdb_format.get() == RdbFormat::Native {
+        Header::Native
+    } else {
+        Header::Oldest
+    }
+}
+
+/// Returns the standard format that a value of `rdb-format` selects.
 pub(super) fn resolve_format(server: &Server, value: RdbFormat) -> Format {
     match value {
-        RdbFormat::Auto => identity_format(server),
+        RdbFormat::Auto | RdbFormat::Native => identity_format(server),
         RdbFormat::Valkey80 => Format::Valkey80Plain,
         RdbFormat::Redis14 => Format::Redis14,
         RdbFormat::Redis12 => Format::Redis12,

@@ -57,7 +57,7 @@ fn scan(server: &Server, has_aof: bool) -> io::Result<u64> {
 }
 
 fn scan_rdb(file: File) -> io::Result<Option<u64>> {
-    let mut parser = Parser::new(file).accepting_newer();
+    let mut parser = Parser::new(file).accepting_newer().accepting_native();
     parser.version().map_err(io::Error::other)?;
     while let Item::Aux { name, value } = parser.next().map_err(io::Error::other)? {
         if name == b"repl-offset".as_slice() {

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_request, parse_u64};
 use tsubame_base::sys::{monotonic_ms, unix_ms};
+use tsubame_config::RdbFormat;
 use tsubame_consensus::Ack;
 use tsubame_storage::keyspace::may_have_member_ttls;
 use tsubame_storage::oplog::Reader;
@@ -516,7 +517,9 @@ impl ReplicaFeed {
             self.keep_alive(write_half, tokio::time::sleep(delay)).await?;
         }
         let formats = self.handshake.formats(rdb_encoder(&self.server).format);
-        let kind = SnapshotKind { formats, is_diskless };
+        let is_native =
+            self.handshake.wants_native && self.server.config.rdb_format.get() == RdbFormat::Native;
+        let kind = SnapshotKind { formats, is_native, is_diskless };
         let log_notify = (!self.handshake.rdb_only).then(|| notify.clone());
         let started = self.snapshots.request(kind, self.replica.clone(), log_notify);
         let reason = match self.keep_alive(write_half, started).await? {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tsubame_config::{UnsupportedCommand, VALKEY_VERSION};
+use tsubame_config::{RdbFormat, UnsupportedCommand, VALKEY_VERSION};
 use tsubame_storage::extension::UnknownExtension;
 use tsubame_transport::log_protocol_error;
 use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
@@ -27,7 +27,7 @@ use crate::replication::failover::complete_failover;
 use crate::replication::role::{record_repl_id_in_aof, should_replace_restarted_primary};
 use crate::server::Server;
 use crate::server::member_auth::{self, CHALLENGE_REQUEST, Login, MEMBER_USER};
-use crate::server::replication::{Halt, LinkState, ReplId, TSUBAME_CAPA};
+use crate::server::replication::{Halt, LinkState, NATIVE_CAPA, ReplId, TSUBAME_CAPA};
 
 /// The delay before reconnecting after a failure.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -342,7 +342,10 @@ impl PrimaryLink {
         if !ip.is_empty() {
             self.send_replconf(connection, &["ip-address", &ip]).await?;
         }
-        let capabilities = ["capa", "eof", "capa", "psync2", "capa", TSUBAME_CAPA];
+        let mut capabilities = vec!["capa", "eof", "capa", "psync2", "capa", TSUBAME_CAPA];
+        if config.rdb_format.get() == RdbFormat::Native {
+            capabilities.extend(["capa", NATIVE_CAPA]);
+        }
         let reply = self.send_replconf(connection, &capabilities).await?;
         let is_tsubame = matches!(reply, Reply::Status(text) if text == TSUBAME_CAPA);
         self.send_replconf(connection, &["version", VALKEY_VERSION]).await?;

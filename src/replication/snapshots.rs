@@ -30,6 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SnapshotKind {
     pub(super) formats: RdbFormats,
+    /// The snapshot is native, so `formats` does not apply.
+    pub(super) is_native: bool,
     /// The snapshot is sent while it is written, without its length.
     pub(super) is_diskless: bool,
 }
@@ -189,7 +191,7 @@ impl SnapshotScheduler {
                 format: values.unwrap_or(format),
                 compress: server.config.rdbcompression.get(),
             },
-            header: Header::Of(format),
+            header: if kind.is_native { Header::Native } else { Header::Of(format) },
             has_checksum: server.config.rdbchecksum.get(),
             at_snapshot_point: Box::new(move |executor| {
                 on_snapshot_point(executor, &started, this.take_waiters(&key))

@@ -1,8 +1,8 @@
 """The suites, in the order of the report."""
 
 from . import (breadth, bullmq, cache, closed_loop, cluster, feed, importing, json, large_cluster,
-               latency, memory, misses, operations, probabilistic, search, search_shapes, sentinel,
-               strong, sweep, tiered, time_series, vector_set)
+               latency, memory, misses, operations, probabilistic, recovery, search, search_shapes,
+               sentinel, strong, sweep, tiered, time_series, vector_set)
 
 SUITES = {
     "commands": closed_loop.COMMANDS,
@@ -16,6 +16,7 @@ SUITES = {
     "misses": misses.SUITE,
     "bullmq": bullmq.SUITE,
     "operations": operations.SUITE,
+    "recovery": recovery.SUITE,
     "cluster": cluster.SUITE,
     "large-cluster": large_cluster.SUITE,
     "strong": strong.SUITE,

@@ -67,6 +67,7 @@ choices! {
         Redis12 = "redis12",
         Redis11 = "redis11",
         Redis10 = "redis10",
+        Native = "native",
     }
     /// When the append-only file is fsynced.
     AppendFsync { EverySec = "everysec", Always = "always", No = "no" }

@@ -8,7 +8,7 @@ use tsubame_base::glob;
 use tsubame_base::sys::error_text;
 
 use super::directive::{Source, lookup};
-use super::enums::AclPubsubDefault;
+use super::enums::{AclPubsubDefault, RdbFormat};
 use super::table::{Config, DIRECTIVES};
 use super::words::split_args;
 use super::{ConfigSource, describe};
@@ -270,6 +270,9 @@ impl Loader<'_> {
         if let Some(problem) = self.config.group_problem() {
             return fatal(problem.to_owned());
         }
+        if let Some(problem) = self.config.rdb_format_problem(self.config.rdb_format.get()) {
+            return fatal(problem.to_owned());
+        }
         if let Some(problem) = self.config.database_limits.problem_for(self.config) {
             return fatal(format!("Invalid database-limits: {problem}"));
         }
@@ -379,6 +382,12 @@ impl Config {
     /// primary would lose contact with a healthy majority between two pings.
     pub fn node_timeout_ms(&self) -> u64 {
         self.cluster_node_timeout.get().max(300) as u64
+    }
+
+    /// Returns why this server cannot use a value of `rdb-format`.
+    pub fn rdb_format_problem(&self, format: RdbFormat) -> Option<&'static str> {
+        (format == RdbFormat::Native && !self.tiered_storage_path.is_empty())
+            .then_some("rdb-format native is not supported with tiered storage")
     }
 
     fn group_problem(&self) -> Option<&'static str> {

@@ -584,10 +584,15 @@ directives! {
     // Specific to Tsubame.
     /// RDB format of files and `DUMP`. `auto` serves both Redis and Valkey if the data allows it,
     /// and otherwise follows `extended-redis-compatibility`. The other values are for Valkey 9,
-    /// Redis 8.8, Redis 7.4, Redis 7.2 and Redis 7.0, respectively.
+    /// Redis 8.8, Redis 7.4, Redis 7.2 and Redis 7.0, respectively. With `native`, saves, restarts
+    /// and full syncs are faster, but only Tsubame reads the files.
     rdb_format: Enum<RdbFormat> = choice("rdb-format", RdbFormat::Auto),
     /// Delay in microseconds after saving each key, for tests.
     rdb_key_save_delay: Int = int("rdb-key-save-delay", 0, INT_MIN, INT_MAX).hidden(),
+    // Specific to Tsubame.
+    /// Saves the compression dictionaries, so that the data takes the same memory after a load. They
+    /// can contain parts of deleted values.
+    rdb_save_dictionaries: Bool = yes_no("rdb-save-dictionaries", true),
     /// Syncs a snapshot incrementally instead of once at the end.
     rdb_save_incremental_fsync: Bool = yes_no("rdb-save-incremental-fsync", true),
     // Specific to Tsubame.

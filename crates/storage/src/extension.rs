@@ -89,6 +89,11 @@ extensions! {
         LostSlots = "tsubame-lost-slots.1!",
         /// The bytes in use, if compression has saved much. The data may then not fit without it.
         CompressedMemory = "tsubame-compressed-mem.1?",
+        /// A zero byte, so that tools print no binary data, and a Zstandard dictionary that values
+        /// use. The last one compresses new values.
+        Dictionary = "tsubame-dictionary.1?",
+        /// In a native snapshot: the field names of a template, as stripped listpack entries.
+        Template = "tsubame-template.1!",
         /// In a checkpoint: after `1`, strings are references to tiered storage. `0` ends them.
         Stubs = "tsubame-stubs.1!",
     }

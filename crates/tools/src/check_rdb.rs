@@ -15,7 +15,7 @@ use tsubame_config::Config;
 use tsubame_scripting::functions::LibrarySource;
 use tsubame_storage::extension::RdbExtension;
 use tsubame_storage::keyspace::FromConfig;
-use tsubame_storage::rdb::{Dialect, Item, Parser, RdbError, Record};
+use tsubame_storage::rdb::{Decoded, Dialect, Item, Parser, RdbError, SharedData};
 use tsubame_types::Limits;
 
 /// Interval between progress reports.
@@ -56,7 +56,7 @@ pub(super) fn run(args: &Args) -> ExitCode {
         }
     };
     let len = file.metadata().map_or(0, |metadata| metadata.len());
-    let mut parser = Parser::new(file).accepting_newer();
+    let mut parser = Parser::new(file).accepting_newer().accepting_native();
     let mut offset = 0;
     let result = check(&mut parser, len, &mut offset, &mut summary, &mut out);
     // Ignore write errors: the reader may have closed the pipe.
@@ -73,7 +73,12 @@ fn check(
     out: &mut impl Write,
 ) -> Result<(), RdbError> {
     let (version, dialect) = parser.version()?;
-    let writer = if dialect == Dialect::Valkey { "Valkey" } else { "Redis" };
+    let writer = match dialect {
+        Dialect::Redis => "Redis",
+        Dialect::Valkey => "Valkey",
+        Dialect::Native => "Tsubame's native format",
+    };
+    let mut shared = SharedData::default();
     report(out, parser.position(), &format!("version {version} of {writer}"));
     let limits = Limits::from_config(&Config::default());
     let now_ms = unix_ms();
@@ -88,6 +93,28 @@ fn check(
         match item? {
             Item::Extension(RdbExtension::SearchGraph, value) => {
                 report(out, *offset, &format!("{} bytes of a search graph", value.len()));
+            }
+            Item::Extension(extension @ RdbExtension::Template, value) => {
+                shared.add(extension, &value)?
+            }
+            Item::Extension(extension @ RdbExtension::Dictionary, value) => {
+                report(out, *offset, &format!("{} bytes of a dictionary", value.len()));
+                if dialect == Dialect::Native {
+                    shared.add(extension, &value)?;
+                }
+            }
+            Item::Block(mut block) => {
+                let mut rest = block.remaining_bytes();
+                while let Some((decoded, _)) = block.decode_next(&shared, &limits, 0)? {
+                    let bytes = rest - block.remaining_bytes();
+                    rest -= bytes;
+                    match decoded {
+                        Decoded::Entry(it) => {
+                            summary.add(it.kind().name(), bytes, it.expires_at_ms(), now_ms)
+                        }
+                        Decoded::Empty | Decoded::Expired => summary.empty += 1,
+                    }
+                }
             }
             Item::Extension(extension, value) => {
                 report(out, *offset, &format!("{} = {}", extension.tag(), value.escape_ascii()));
@@ -114,7 +141,7 @@ fn check(
             Item::SlotImport { .. } => report(out, *offset, "state of a slot import in progress"),
             Item::ResizeDb { .. } | Item::SlotInfo { .. } => {}
             Item::Key(record) => {
-                summary.add(&record, now_ms);
+                summary.add(record.type_name(), record.len(), record.expires_at_ms, now_ms);
                 match record.decode(&limits, 0) {
                     Ok(decoded) => summary.empty += u64::from(!decoded.is_entry()),
                     Err(RdbError::Module(_) | RdbError::ModuleVersion { .. }) => {
@@ -144,12 +171,12 @@ fn check(
 }
 
 impl Summary {
-    fn add(&mut self, record: &Record, now_ms: u64) {
-        let count = self.types.entry(record.type_name()).or_default();
+    fn add(&mut self, type_name: &'static str, bytes: usize, expiry: Option<u64>, now_ms: u64) {
+        let count = self.types.entry(type_name).or_default();
         count.keys += 1;
-        count.bytes += record.len() as u64;
-        self.expires += u64::from(record.expires_at_ms.is_some());
-        self.expired += u64::from(record.expires_at_ms.is_some_and(|expiry| expiry <= now_ms));
+        count.bytes += bytes as u64;
+        self.expires += u64::from(expiry.is_some());
+        self.expired += u64::from(expiry.is_some_and(|at| at <= now_ms));
     }
 }
 

@@ -10,6 +10,7 @@ mod check_config;
 mod check_rdb;
 mod cluster;
 mod common;
+mod convert_rdb;
 mod import;
 mod local_cluster;
 mod manual;
@@ -63,6 +64,8 @@ enum Tool {
     CheckConfig(check_config::Args),
     /// Validates an RDB file and summarizes its contents.
     CheckRdb(check_rdb::Args),
+    /// Rewrites a native snapshot in the format that Redis and Valkey read.
+    ConvertRdb(convert_rdb::Args),
     /// Validates an append-only file, and can truncate it at an error or a timestamp.
     CheckAof(check_aof::Args),
     /// Prints the manual page: `tsubame man | man -l -`.
@@ -116,6 +119,7 @@ pub fn run(program: &str, args: &[Vec<u8>], commands: ServerCommands) -> Option<
         Tool::MergeAcl(args) => merge_acl::run(&args, (commands.acl_catalog)()),
         Tool::CheckConfig(args) => check_config::run(&args, commands),
         Tool::CheckRdb(args) => return Some(check_rdb::run(&args)),
+        Tool::ConvertRdb(args) => convert_rdb::run(&args),
         Tool::CheckAof(args) => return Some(check_aof::run(&args)),
         Tool::Man => {
             print(&manual::man_page(&declarations()));

@@ -22,6 +22,38 @@ thread_local! {
     static DECOMPRESSION: Context<DCtx<'static>> = const { RefCell::new(None) };
 }
 
+/// The content of a dictionary, prepared for decompression.
+pub struct PreparedDictionary {
+    /// Refers to `content`, and is dropped first.
+    prepared: DDict<'static>,
+    content: Vec<u8>,
+}
+
+impl PreparedDictionary {
+    /// Returns `None` if the content is invalid.
+    #[expect(unsafe_code, reason = "`zstd` cannot return the content that a dictionary has copied")]
+    pub fn new(mut content: Vec<u8>) -> Option<Self> {
+        content.shrink_to_fit();
+        // SAFETY: the buffer is never changed or moved, and outlives `prepared`, which is private.
+        let bytes = unsafe { std::slice::from_raw_parts(content.as_ptr(), content.len()) };
+        Some(Self { prepared: DDict::try_create_by_reference(bytes)?, content })
+    }
+
+    pub fn content(&self) -> &[u8] {
+        &self.content
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        self.prepared.sizeof() + self.content.len()
+    }
+
+    /// Reverses [`compress_with`]. Returns `false` unless the payload fills `text` exactly.
+    pub fn decompress(&self, payload: &[u8], text: &mut [u8]) -> bool {
+        let len = with_decompression(|it| it.decompress_using_ddict(text, payload, &self.prepared));
+        len == Ok(text.len())
+    }
+}
+
 /// Trains a dictionary of at most `bytes_max` on the concatenated `samples` with these lengths. It
 /// is empty if the samples are few or uniform.
 ///
@@ -75,10 +107,16 @@ pub fn compress(text: &[u8], prefix: &[u8]) -> Option<Vec<u8>> {
 
 /// Reverses [`compress`]. Panics on other input.
 pub fn decompress(payload: &[u8], prefix: &[u8]) -> Vec<u8> {
-    let mut text = Vec::with_capacity(original_len(payload));
-    with_decompression(|it| it.decompress_using_dict(&mut text, payload, prefix))
-        .expect("this module has compressed the value");
-    text
+    try_decompress(payload, prefix, usize::MAX).expect("this module has compressed the value")
+}
+
+/// Like [`decompress`] for untrusted input. Returns `None` if it is invalid or exceeds `len_max`
+/// bytes.
+pub fn try_decompress(payload: &[u8], prefix: &[u8], len_max: usize) -> Option<Vec<u8>> {
+    let len = try_original_len(payload).filter(|len| *len <= len_max)?;
+    let mut text = Vec::with_capacity(len);
+    let result = with_decompression(|it| it.decompress_using_dict(&mut text, payload, prefix));
+    (result == Ok(len)).then_some(text)
 }
 
 /// Replaces the contents of `payload`. Returns `false` if compression fails.
@@ -88,20 +126,18 @@ pub fn compress_with(dictionary: &CDict<'static>, text: &[u8], payload: &mut Vec
     with_compression(|it| it.compress_with_cdict(payload, text, dictionary)).is_ok()
 }
 
-/// Reverses [`compress_with`]. `text` must have the original length. Panics on other input.
-pub fn decompress_with(dictionary: &DDict<'static>, payload: &[u8], text: &mut [u8]) {
-    let len = with_decompression(|it| it.decompress_using_ddict(text, payload, dictionary));
-    assert_eq!(len, Ok(text.len()), "a compressed value is corrupt");
-}
-
 /// Returns the length in bytes of the text in a payload.
 pub fn original_len(payload: &[u8]) -> usize {
+    try_original_len(payload).expect("the frame has a content size")
+}
+
+/// Like [`original_len`] for untrusted input.
+pub fn try_original_len(payload: &[u8]) -> Option<usize> {
     let mut header = [0; FRAME_HEADER_BYTES_MAX];
     let len = payload.len().min(FRAME_HEADER_BYTES_MAX - MAGIC.len());
     header[..MAGIC.len()].copy_from_slice(&MAGIC);
     header[MAGIC.len()..][..len].copy_from_slice(&payload[..len]);
-    let size = zstd_safe::get_frame_content_size(&header).ok().flatten();
-    size.expect("the frame has a content size") as usize
+    zstd_safe::get_frame_content_size(&header).ok()??.try_into().ok()
 }
 
 /// Returns `true` if the middle of `text` has as many distinct bytes as compressed or encrypted
@@ -168,12 +204,13 @@ mod tests {
     #[test]
     fn prefixes_and_dictionaries_can_alternate_on_one_thread() {
         let text = b"a queue of jobs, a queue of events, and a queue of jobs and events";
-        let (for_writing, for_reading) = (CDict::create(text, 3), DDict::create(text));
+        let for_writing = CDict::create(text, 3);
+        let for_reading = PreparedDictionary::new(text.to_vec()).unwrap();
         for prefix in [&text[..], b"", &text[9..], b""] {
             assert_eq!(decompress(&compress(text, prefix).unwrap(), prefix), text);
             let (mut payload, mut copy) = (Vec::new(), vec![0; text.len()]);
             assert!(compress_with(&for_writing, text, &mut payload));
-            decompress_with(&for_reading, &payload, &mut copy);
+            assert!(for_reading.decompress(&payload, &mut copy));
             assert_eq!(copy, text);
         }
     }

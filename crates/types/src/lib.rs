@@ -17,6 +17,7 @@ mod limits;
 pub mod list;
 pub mod listpack;
 pub mod long_double;
+pub mod long_string;
 pub mod lzf;
 pub mod node_compression;
 pub mod node_tiering;

@@ -46,6 +46,7 @@ use self::encoding::{count_entries, decode, entry_before, entry_size, u32_at};
 pub use self::encoding::{encoded_int_size, encoded_size};
 pub use self::iter::{Iter, Pairs};
 pub use self::stripped::{Positions, Stripped};
+pub(crate) use self::validate::count_untrusted;
 use self::validate::validate;
 pub use self::validate::{ListpackError, with_wider_backlens};
 pub use self::value::{Needle, Value, canonical_int};

@@ -14,7 +14,9 @@ const DISTANCE_MAX: usize = 1 << 13;
 const MATCH_MIN: usize = 3;
 const MATCH_MAX: usize = 264;
 /// The maximum expansion ratio. The longest match is encoded in three bytes.
-const EXPANSION_MAX: u64 = (MATCH_MAX / 3) as u64;
+pub const EXPANSION_MAX: u64 = (MATCH_MAX / 3) as u64;
+/// A shorter run is copied as a block of this size, which needs no function call.
+const BLOCK_BYTES: usize = 16;
 
 /// Appends the compressed `input` to `out`. Returns `false` and leaves `out` unchanged unless that
 /// saves at least four bytes.
@@ -30,6 +32,13 @@ pub fn compress(input: &[u8], out: &mut Vec<u8>) -> bool {
         out.truncate(start);
     }
     is_compressed
+}
+
+/// Appends the encoding of `input` even if that saves nothing. Such pieces can be concatenated.
+pub fn compress_piece(input: &[u8], out: &mut Vec<u8>) {
+    if !compress(input, out) {
+        write_literals(input, out);
+    }
 }
 
 /// Compresses with a hash table of `N` three-byte sequences. `N` must be a power of two.
@@ -92,38 +101,55 @@ pub fn decompress(compressed: &[u8], len: u64) -> Option<Vec<u8>> {
     if len > compressed.len() as u64 * EXPANSION_MAX {
         return None;
     }
-    let len = len as usize;
-    let mut out = Vec::with_capacity(len);
-    let mut rest = compressed;
-    while let Some((&control, tail)) = rest.split_first() {
-        rest = tail;
-        if control < 1 << 5 {
-            let (literals, tail) = rest.split_at_checked(usize::from(control) + 1)?;
-            out.extend_from_slice(literals);
-            rest = tail;
-        } else {
-            let mut count = usize::from(control >> 5) + 2;
-            if control >> 5 == 7 {
-                let (&more, tail) = rest.split_first()?;
-                count += usize::from(more);
-                rest = tail;
+    let mut out = Vec::with_capacity(len as usize);
+    let rest = decompress_piece(compressed, &mut out, len as usize)?;
+    (rest.is_empty() && out.len() as u64 == len).then_some(out)
+}
+
+/// Continues a decompression whose output so far is `out`. Returns the incomplete run at the end of
+/// the input, or `None` if the input is corrupt or the output would exceed `len_max` bytes.
+pub fn decompress_piece<'a>(
+    mut input: &'a [u8],
+    out: &mut Vec<u8>,
+    len_max: usize,
+) -> Option<&'a [u8]> {
+    loop {
+        let (start, has_room) = (out.len(), out.len() + BLOCK_BYTES <= out.capacity());
+        let (control, count, low, rest) = match *input {
+            [control @ 0..=0x1F, ref rest @ ..] => {
+                let count = usize::from(control) + 1;
+                let Some((literals, after)) = rest.split_at_checked(count) else { break };
+                (start + count <= len_max).then_some(())?;
+                match rest.first_chunk::<BLOCK_BYTES>() {
+                    Some(block) if count <= BLOCK_BYTES && has_room => out.extend_from_slice(block),
+                    _ => out.extend_from_slice(literals),
+                }
+                out.truncate(start + count);
+                input = after;
+                continue;
             }
-            let (&low, tail) = rest.split_first()?;
-            rest = tail;
-            let distance = (usize::from(control & 0x1F) << 8 | usize::from(low)) + 1;
-            let from = out.len().checked_sub(distance)?;
-            if distance >= count {
-                out.extend_from_within(from..from + count);
-            } else {
-                // The match overlaps its own output.
-                (from..from + count).for_each(|at| out.push(out[at]));
+            [control @ 0xE0..=0xFF, more, low, ref rest @ ..] => {
+                (control, usize::from(more) + 9, low, rest)
             }
+            [control @ 0x20..=0xDF, low, ref rest @ ..] => {
+                (control, usize::from(control >> 5) + 2, low, rest)
+            }
+            _ => break,
+        };
+        let distance = (usize::from(control & 0x1F) << 8 | usize::from(low)) + 1;
+        let (from, end) = (start.checked_sub(distance)?, start + count);
+        (end <= len_max).then_some(())?;
+        if count <= BLOCK_BYTES && distance >= BLOCK_BYTES && has_room {
+            out.extend_from_within(from..from + BLOCK_BYTES);
+            out.truncate(end);
         }
-        if out.len() > len {
-            return None;
+        // A match can overlap its own output.
+        while out.len() < end {
+            out.extend_from_within(from..from + (end - out.len()).min(out.len() - from));
         }
+        input = rest;
     }
-    (out.len() == len).then_some(out)
+    Some(input)
 }
 
 #[cfg(test)]
@@ -180,6 +206,17 @@ mod tests {
                 (0..len).map(move |at| first.wrapping_add((at % (step * step * step)) as u8))
             };
             check(&runs.into_iter().flat_map(run).collect::<Vec<_>>())?;
+        }
+
+        #[test]
+        fn pieces_can_be_split_anywhere(input in vec(0u8..3, 0..900), len in 1usize..200, step in 1usize..50) {
+            let (mut compressed, mut out, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+            input.chunks(len).for_each(|piece| compress_piece(piece, &mut compressed));
+            for chunk in compressed.chunks(step) {
+                rest.extend_from_slice(chunk);
+                rest = decompress_piece(&rest, &mut out, input.len()).unwrap().to_vec();
+            }
+            prop_assert_eq!((out, rest), (input, Vec::new()));
         }
 
         #[test]

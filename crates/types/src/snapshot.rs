@@ -38,6 +38,14 @@ pub enum SnapshotPart<'a> {
     },
     ListNode(NodeRef<'a>),
     StreamNode(StreamId, &'a [u8]),
+    /// Only for a sink that [accepts](Encodings::compressed_nodes) it.
+    CompressedNode(CompressedNode<'a>),
+    /// Starts a string of `len` bytes. With `lzf_len`, its pieces are that many bytes of LZF.
+    StringHeader {
+        len: usize,
+        lzf_len: Option<usize>,
+    },
+    StringPiece(&'a [u8]),
     /// A node that has left memory. The sink reads it later, without a latch.
     ColdNode(&'a ColdNode),
     /// The data that follows the nodes of a stream.
@@ -51,6 +59,23 @@ impl<'a> SnapshotPart<'a> {
     pub fn member(bytes: &'a [u8], expires_at_ms: Option<u64>) -> Self {
         expires_at_ms.map_or(Self::Member(bytes), |at| Self::ExpiringMember(bytes, at))
     }
+}
+
+/// A node in the form that it has in memory. Its payload is that of [`crate::codec`].
+#[derive(Debug, Clone, Copy)]
+pub enum CompressedNode<'a> {
+    /// A listpack, or one element if `is_plain`.
+    List { is_plain: bool, payload: &'a [u8] },
+    /// The prefixes of a stream are numbered from 1, and 0 stands for none. `new_prefix` is empty
+    /// unless this node is the first with its prefix.
+    Stream { first: StreamId, prefix: u32, new_prefix: &'a [u8], payload: &'a [u8] },
+}
+
+/// The optional forms in which a [`SnapshotSink`] takes parts.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Encodings {
+    pub lzf_strings: bool,
+    pub compressed_nodes: bool,
 }
 
 /// An item of a value in the RDB format of Redis modules.
@@ -71,6 +96,10 @@ pub enum ModuleItem<'a> {
 pub trait SnapshotSink: Send + Sync {
     /// Receives the next part of the value.
     fn write_part(&self, part: SnapshotPart<'_>);
+
+    fn encodings(&self) -> Encodings {
+        Encodings::default()
+    }
 
     /// Called when the value has moved to `key`.
     fn on_rename(&self, key: &[u8]);

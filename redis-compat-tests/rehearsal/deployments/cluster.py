@@ -27,7 +27,7 @@ class Cluster(Deployment):
         return self.endpoint_at("cluster", [node.port for node in self.nodes])
 
     def start_redis(self) -> None:
-        self.settings |= SETTINGS | CACHE_SETTINGS
+        self.settings |= SETTINGS | CACHE_SETTINGS | {"rdb-format": "native"}
         self.nodes = [self.new_redis(**SETTINGS) for _ in range(self.SHARDS)]
         self.site.redis_cli("--cluster create", *(node.address for node in self.nodes),
                             "--cluster-yes", expect="All 16384 slots covered")

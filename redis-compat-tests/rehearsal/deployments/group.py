@@ -70,7 +70,8 @@ class Group(Deployment):
         self.settings |= {
             "group-name": GROUP, "group-members": ",".join(f"{HOST}:{port}" for port in ports),
             "appendfsync": "always", "cluster-node-timeout": 5000, "tls-cluster": "yes",
-            "cluster-bus-secret": self.random.randbytes(24).hex(), "maxmemory-policy": "noeviction"}
+            "cluster-bus-secret": self.random.randbytes(24).hex(), "maxmemory-policy": "noeviction",
+            "rdb-format": "native"}
         self.nodes = [self.new_node(port) for port in ports]
         self.wait_until_healthy()
         command = site.documented("import", self.nodes[0].address, *site.tls, *source, "--follow")

@@ -12,7 +12,8 @@ use crate::replication::{
     FailoverError, abort_failover, become_primary, become_replica, start_failover,
 };
 use crate::server::replication::{
-    Failover, FailoverState, REPLAY_SETTINGS, RdbFilter, ReplicaState, SyncRequest, TSUBAME_CAPA,
+    Failover, FailoverState, NATIVE_CAPA, REPLAY_SETTINGS, RdbFilter, ReplicaState, SyncRequest,
+    TSUBAME_CAPA,
 };
 use crate::session::ClientFlags;
 
@@ -281,6 +282,7 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             b"capa" if args.is(index + 1, TSUBAME_CAPA) => {
                 (handshake.is_tsubame, status) = (true, TSUBAME_CAPA);
             }
+            b"capa" if args.is(index + 1, NATIVE_CAPA) => handshake.wants_native = true,
             // Unknown capabilities are ignored. The replica does not expect a confirmation.
             b"capa" => match value.to_ascii_lowercase().as_slice() {
                 b"eof" => handshake.supports_eof = true,

@@ -34,6 +34,7 @@ use crate::dispatch::{
     Executor, ReplayBatch, ReplayCommand, ReplayError, ReplayProgress, ReplaySource, TASK_SLICE_US,
     Task, TaskProgress,
 };
+use crate::memory_policy::replay_limit;
 use crate::persistence::Persistence;
 use crate::persistence::load::{
     Definitions, LoadError, LoadMode, LoadOptions, LogPosition, load_without_status, receive,
@@ -784,6 +785,11 @@ impl Partition {
                 self.advance(progress).expect("a task waits instead of stopping");
             }
         }
+        // Without a limit, the memory in use becomes one, so that compaction keeps up with the log.
+        let memory = &executor.server.memory;
+        memory
+            .loaded_bytes_max
+            .fetch_max(replay_limit(memory.accounting.counted()), Ordering::Relaxed);
         while self.next < self.pending.len() {
             if executor.must_wait_for_memory() {
                 return TaskProgress::Stopped(Stop::Retry);

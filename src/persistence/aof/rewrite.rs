@@ -323,7 +323,7 @@ fn write_base(
     let options = snapshot::SnapshotOptions {
         encoder,
         header: if is_rdb {
-            snapshot::Header::Oldest
+            crate::persistence::save::file_header(server)
         } else {
             snapshot::Header::Of(encoder.format)
         },

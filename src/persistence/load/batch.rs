@@ -1,16 +1,18 @@
 //! Decodes records and inserts them, on the workers. Large records are decoded on a pool.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Sender, SyncSender, sync_channel};
+use std::sync::{Arc, OnceLock};
 use std::thread::Scope;
 
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use tsubame_blocklog::RestoredBlocks;
 use tsubame_storage::keyspace::{
-    Compressor, DuplicateKey, Entry, Key, Keyspace, Occasion, Urgency, Usage,
+    Compressor, DuplicateKey, Entry, Key, KeyId, Keyspace, Occasion, RestoredDictionaries, Urgency,
+    Usage,
 };
-use tsubame_storage::rdb::{Decoded, RdbError, Record};
+use tsubame_storage::rdb::{Decoded, KeyBlock, RdbError, Record, SharedData};
 use tsubame_types::Limits;
 
 use super::{LoadError, LoadMode, LoadOptions, LoadStats};
@@ -26,7 +28,6 @@ const PREFETCH_GROUP_LEN: usize = 16;
 const EMPTY_KEYS_LOGGED_MAX: u64 = 10;
 
 /// The state that all batches of one load share.
-#[derive(Debug)]
 pub(super) struct LoadContext {
     pub(super) options: LoadOptions,
     pub(super) limits: Limits,
@@ -36,9 +37,40 @@ pub(super) struct LoadContext {
     pub(super) propagates_expired: AtomicBool,
     /// Whether the server log may contain key names.
     pub(super) logs_key_names: bool,
+    /// Set before the first key is decoded.
+    pub(super) compression: OnceLock<LoadedCompression>,
+}
+
+/// What a snapshot says about the compression of its values in memory.
+pub(super) struct LoadedCompression {
+    pub(super) shared_data: SharedData,
+    pub(super) dictionaries: RestoredDictionaries,
+    /// The values are stored without the compression that they had in memory.
+    pub(super) is_needed: bool,
 }
 
 impl LoadContext {
+    /// Returns `true` if the data may not fit unless it is compressed as it is loaded.
+    pub(super) fn must_compress(&self, server: &Server) -> bool {
+        let max = server.engine.store.compaction.memory_limit();
+        self.compression.get().is_some_and(|it| it.is_needed)
+            || max > 0 && !server.engine.store.is_tiered() && server.memory_above(max / 2) > 0
+    }
+
+    /// See [`KeyBlock::decode_next`].
+    pub(super) fn decode_next(
+        &self,
+        block: &mut KeyBlock,
+        expiry_cutoff_ms: u64,
+    ) -> Result<Option<(Decoded, Option<Usage>)>, LoadError> {
+        let shared_data = &self.compression.get().expect("a block has been read").shared_data;
+        block.decode_next(shared_data, &self.limits, expiry_cutoff_ms).map_err(LoadError::Block)
+    }
+
+    fn is_expired(&self, expires_at_ms: Option<u64>) -> bool {
+        expires_at_ms.is_some_and(|at| at <= self.expiry_cutoff_ms)
+    }
+
     /// Formats `key` as the suffix of a log message. Returns an empty string if user data is
     /// hidden.
     fn key_suffix(&self, key: &[u8]) -> String {
@@ -62,21 +94,21 @@ pub(super) struct DecoderPool<'scope, 'env> {
     pub(super) scope: &'scope Scope<'scope, 'env>,
     pub(super) server: &'env Server,
     /// A rendezvous channel, because queued records would use unbounded amounts of memory.
-    pub(super) records: Option<SyncSender<(Batch, Record, usize)>>,
+    pub(super) records: Option<SyncSender<(Batch, usize)>>,
 }
 
 impl DecoderPool<'_, '_> {
-    /// Decodes `record` on a pool thread, which then posts `batch` to `worker`.
-    pub(super) fn decode(&mut self, batch: Batch, record: Record, worker: usize) {
+    /// Decodes `batch` on a pool thread, which then posts it to `worker`.
+    pub(super) fn decode(&mut self, batch: Batch, worker: usize) {
         let records = self.records.get_or_insert_with(|| {
-            let (records, receiver) = sync_channel::<(Batch, Record, usize)>(0);
+            let (records, receiver) = sync_channel::<(Batch, usize)>(0);
             let receiver = Arc::new(Mutex::new(receiver));
             for _ in 0..self.server.worker_count() {
                 let (receiver, server) = (receiver.clone(), self.server);
                 self.scope.spawn(move || {
                     let next = || receiver.lock().recv();
-                    while let Ok((mut batch, record, worker)) = next() {
-                        match batch.decode(&record) {
+                    while let Ok((mut batch, worker)) = next() {
+                        match batch.decode(usize::MAX) {
                             Ok(()) => batch.post(server, worker),
                             // The receiver is gone during shutdown.
                             Err(error) => _ = batch.done.send(Err(error)),
@@ -86,7 +118,7 @@ impl DecoderPool<'_, '_> {
             }
             records
         });
-        records.send((batch, record, worker)).expect("the decoder threads outlive the sender");
+        records.send((batch, worker)).expect("the decoder threads outlive the sender");
     }
 }
 
@@ -97,6 +129,7 @@ pub(super) struct Batch {
     /// The number of keys to preallocate in each table of the database.
     pub(super) keys_per_table: usize,
     pub(super) records: Vec<Record>,
+    pub(super) key_blocks: Vec<KeyBlock>,
     /// Set if the records are references to values in these blocks of tiered storage.
     pub(super) blocks: Option<Arc<RestoredBlocks>>,
     /// Entries that have been decoded but not inserted.
@@ -118,6 +151,7 @@ impl Batch {
             db: 0,
             keys_per_table: 0,
             records,
+            key_blocks: Vec::new(),
             blocks: None,
             entries,
             expired,
@@ -146,7 +180,7 @@ impl Batch {
 
     /// Returns `true` if the key has expired, and is therefore not loaded.
     pub(super) fn skip_if_expired(&mut self, record: &Record) -> Result<bool, LoadError> {
-        let is_expired = record.expires_at_ms.is_some_and(|at| at <= self.context.expiry_cutoff_ms);
+        let is_expired = self.context.is_expired(record.expires_at_ms);
         self.stats.expired += u64::from(is_expired);
         if is_expired && self.context.propagates_expired.load(Ordering::Relaxed) {
             let key = record.key().map_err(|error| self.context.record_error(record, error))?;
@@ -155,16 +189,41 @@ impl Batch {
         Ok(is_expired)
     }
 
-    fn decode(&mut self, record: &Record) -> Result<(), LoadError> {
-        if self.skip_if_expired(record)? {
-            return Ok(());
-        }
-        let LoadContext { limits, expiry_cutoff_ms, propagates_expired, .. } = &*self.context;
+    /// Decodes until `len` entries are waiting, or nothing is left.
+    fn decode(&mut self, len: usize) -> Result<(), LoadError> {
+        let context = self.context.clone();
+        let propagates_expired = context.propagates_expired.load(Ordering::Relaxed);
         // Keep expired fields, so that their deletion is propagated when they expire normally.
-        let keeps_fields = propagates_expired.load(Ordering::Relaxed);
-        let decoded = record.decode(limits, if keeps_fields { 0 } else { *expiry_cutoff_ms });
-        let decoded = decoded.map_err(|error| self.context.record_error(record, error))?;
-        self.add_decoded(record, decoded)
+        let field_cutoff_ms = if propagates_expired { 0 } else { context.expiry_cutoff_ms };
+        while self.entries.len() < len {
+            if let Some(record) = self.records.pop() {
+                if !self.skip_if_expired(&record)? {
+                    let decoded = record.decode(&context.limits, field_cutoff_ms);
+                    self.add_decoded(
+                        &record,
+                        decoded.map_err(|it| context.record_error(&record, it))?,
+                    )?;
+                }
+                continue;
+            }
+            let Some(block) = self.key_blocks.last_mut() else { break };
+            match context.decode_next(block, field_cutoff_ms)? {
+                Some((Decoded::Entry(entry), _)) if context.is_expired(entry.expires_at_ms()) => {
+                    self.stats.expired += 1;
+                    self.expired.extend(propagates_expired.then(|| entry.key_bytes().to_vec()));
+                }
+                Some((Decoded::Entry(entry), usage)) => self.add_entry(entry, usage),
+                Some((Decoded::Expired, _)) => self.stats.expired_hashes += 1,
+                Some((Decoded::Empty, _)) => self.stats.empty += 1,
+                None => _ = self.key_blocks.pop(),
+            }
+        }
+        Ok(())
+    }
+
+    fn add_entry(&mut self, mut entry: Entry, usage: Option<Usage>) {
+        entry.compact_collection(Occasion::Idle);
+        self.entries.push((entry, usage));
     }
 
     pub(super) fn add_decoded(
@@ -179,8 +238,7 @@ impl Batch {
                     let stub = Entry::from_reference(&entry, blocks, self.context.limits.list);
                     entry = stub.ok_or_else(|| self.context.record_error(record, invalid))?;
                 }
-                entry.compact_collection(Occasion::Idle);
-                self.entries.push((entry, record.usage));
+                self.add_entry(entry, record.usage);
             }
             Decoded::Expired => self.stats.expired_hashes += 1,
             Decoded::Empty => {
@@ -199,7 +257,9 @@ impl Batch {
     fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
         let (server, started) = (executor.server.clone(), executor.ticks());
         let compaction = &server.engine.store.compaction;
-        let mut compressor = must_compress(&server).then(|| compaction.compressor(Urgency::High));
+        let context = self.context.clone();
+        let mut compressor = (context.compression.get().filter(|_| context.must_compress(&server)))
+            .map(|it| compaction.compressor(Urgency::High).with_restored(&it.dictionaries));
         let has_cgroup_limit = compaction.cgroup_bytes.load(Ordering::Relaxed) > 0;
         loop {
             if has_cgroup_limit {
@@ -235,11 +295,7 @@ impl Batch {
         compressor: Option<&mut Compressor<'_>>,
     ) -> Result<bool, LoadError> {
         let old_len = self.entries.len();
-        while self.entries.len() < PREFETCH_GROUP_LEN
-            && let Some(record) = self.records.pop()
-        {
-            self.decode(&record)?;
-        }
+        self.decode(PREFETCH_GROUP_LEN)?;
         let (db, mode) = (self.db, self.context.options.mode);
         let server = executor.server.clone();
         if let Some(compressor) = compressor {
@@ -249,8 +305,10 @@ impl Batch {
         }
         let shards = &server.engine.store.shards;
         let first = self.entries.len().saturating_sub(PREFETCH_GROUP_LEN);
+        let mut ids = SmallVec::<[KeyId; PREFETCH_GROUP_LEN]>::new();
         for (entry, _) in &self.entries[first..] {
-            let key = Key::new(entry.key_bytes());
+            let key = Key::new(entry.key_bytes()).id();
+            ids.push(key);
             let shard = shards.of_slot(key.slot);
             if shards.try_lock(&mut executor.held, shard) {
                 let data = shards.data_mut(&mut executor.held, shard);
@@ -272,13 +330,13 @@ impl Batch {
             executor.now_ms,
         );
         let mut result = Ok(());
-        let mut index = first;
-        while index < self.entries.len() && result.is_ok() {
-            let name = self.entries[index].0.key_bytes().to_vec();
-            let key = Key::new(&name);
-            if !ks.is_latched(&key) {
-                // The shard is busy. Retry the entry on the next call.
-                index += 1;
+        let mut name = SmallVec::<[u8; 128]>::new();
+        for (index, KeyId { hash, slot }) in (first..self.entries.len()).zip(ids).rev() {
+            name.clear();
+            name.extend_from_slice(self.entries[index].0.key_bytes());
+            let key = Key { bytes: &name, hash, slot };
+            // If the shard is busy, the next call tries again.
+            if result.is_err() || !ks.is_latched(&key) {
                 continue;
             }
             let (entry, usage) = self.entries.swap_remove(index);
@@ -299,13 +357,8 @@ impl Batch {
             log.end_transaction();
         }
         executor.commit();
-        result.map(|()| self.entries.is_empty() && self.records.is_empty())
+        result.map(|()| {
+            self.entries.is_empty() && self.records.is_empty() && self.key_blocks.is_empty()
+        })
     }
-}
-
-/// Returns `true` if the data may not fit unless it is compressed as it is loaded.
-pub(super) fn must_compress(server: &Server) -> bool {
-    let max = server.engine.store.compaction.memory_limit();
-    server.memory.loaded_bytes_max.load(Ordering::Relaxed) > 0
-        || max > 0 && !server.engine.store.is_tiered() && server.memory_above(max / 2) > 0
 }

@@ -1,9 +1,9 @@
 //! Reads the items of an RDB stream, and dispatches its records to the workers.
 
 use std::io::Read;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tsubame_base::protocol::parse_i64;
@@ -16,10 +16,11 @@ use tsubame_scripting::functions::{FunctionEngine, Registry};
 use tsubame_storage::extension::RdbExtension;
 use tsubame_storage::feed::Message;
 use tsubame_storage::keyspace::FromConfig;
-use tsubame_storage::rdb::{Item, Parser, RdbError, Record};
+use tsubame_storage::rdb::{Dialect, Item, KeyBlock, Parser, RdbError, Record, SharedData};
 use tsubame_types::Limits;
+use tsubame_types::node_tiering::TieredNodes;
 
-use super::batch::{Batch, DecoderPool, LoadContext, must_compress};
+use super::batch::{Batch, DecoderPool, LoadContext, LoadedCompression};
 use super::{
     Definitions, LoadError, LoadMode, LoadOptions, LoadStats, LogPosition, RdbInfo, StagedLoad,
     receive, replace_all,
@@ -73,6 +74,10 @@ pub(super) struct Loader<'a> {
     /// A merge keeps the indexes that exist instead.
     indexes: Catalog,
     feed_messages: Vec<Vec<u8>>,
+    /// These move to the context at the first key.
+    shared_data: SharedData,
+    /// Compression had saved much memory on the server that wrote the snapshot.
+    was_compressed: bool,
     /// Whether to resume the operation log at the position that the stream records.
     pub(super) may_resume_log: bool,
     /// Set by [`verify`]: the size of the largest record to decode. Nothing is inserted.
@@ -95,6 +100,7 @@ impl<'a> Loader<'a> {
             expiry_cutoff_ms,
             propagates_expired,
             logs_key_names,
+            compression: OnceLock::new(),
         });
         let batch = Batch::new(context.clone(), done);
 
@@ -113,6 +119,8 @@ impl<'a> Loader<'a> {
             engine: None,
             indexes: Catalog::default(),
             feed_messages: Vec::new(),
+            shared_data: SharedData::default(),
+            was_compressed: false,
             may_resume_log: false,
             dry_run: None,
             blocks: None,
@@ -152,10 +160,16 @@ impl<'a> Loader<'a> {
             {
                 self.skip_module_aux("key metadata".to_owned(), false)?;
             }
+            if matches!(item, Item::Key(_) | Item::Block(_)) {
+                self.start_keys(dialect);
+            }
             match item {
-                Item::Key(record) if parser.is_split(&record) && self.decodes_by_nodes(&record) => {
+                Item::Key(record)
+                    if parser.is_split(&record) && self.decodes_in_chunks(&record) =>
+                {
                     self.add_split(&record, parser)?;
                 }
+                Item::Block(block) => self.add_block(block, decoders)?,
                 Item::Key(record) => {
                     let record = parser.complete(record);
                     let at = parser.position();
@@ -194,8 +208,9 @@ impl<'a> Loader<'a> {
                 }
                 Item::ResizeDb { keys, expires } => {
                     self.dispatch_batch()?;
+                    let droppable = if self.context.expiry_cutoff_ms > 0 { expires } else { 0 };
                     self.batch.keys_per_table =
-                        self.expected_keys_per_table(keys.saturating_sub(expires));
+                        self.expected_keys_per_table(keys.saturating_sub(droppable));
                 }
                 Item::SlotInfo { .. } => {}
                 Item::End => return Ok(()),
@@ -227,6 +242,15 @@ impl<'a> Loader<'a> {
                 let used = parse_i64(&value).unwrap_or(0).max(0) as u64;
                 self.server.memory.loaded_bytes_max.store(used + used / 4, Ordering::Relaxed);
                 parser.split_values_with_nodes();
+                self.was_compressed = true;
+            }
+            RdbExtension::Dictionary | RdbExtension::Template => {
+                // In a standard snapshot, no value depends on them.
+                if let Err(error) = self.shared_data.add(extension, &value)
+                    && parser.version().is_ok_and(|(_, dialect)| dialect == Dialect::Native)
+                {
+                    return Err(LoadError::Corrupt { error, at: parser.position() });
+                }
             }
             RdbExtension::Stubs => {
                 self.dispatch_batch()?;
@@ -234,6 +258,21 @@ impl<'a> Loader<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Passes the dictionaries and templates to the batches, unless that has been done.
+    fn start_keys(&mut self, dialect: Dialect) {
+        self.context.compression.get_or_init(|| {
+            let shared_data = std::mem::take(&mut self.shared_data);
+            let limit = self.server.engine.store.compaction.memory_limit();
+            let dictionaries = shared_data.restore_dictionaries(limit);
+            let is_kept = dialect == Dialect::Native && !dictionaries.is_empty();
+            LoadedCompression {
+                shared_data,
+                dictionaries,
+                is_needed: self.was_compressed && !is_kept,
+            }
+        });
     }
 
     /// Skips an aux record of a module. Dropping real data requires `rdb-skip-module-aux`.
@@ -297,26 +336,57 @@ impl<'a> Loader<'a> {
             return Err(LoadError::ShuttingDown);
         }
         apply_load_delay(&self.server.config);
-        if record.len() >= LARGE_RECORD_BYTES {
-            let worker = self.choose_worker()?;
-            decoders.decode(self.batch.new_sibling(), record, worker);
+        let (len, is_large) = (record.len(), record.len() >= LARGE_RECORD_BYTES);
+        self.add_to_batch(len, is_large, decoders, |batch| batch.records.push(record))
+    }
+
+    fn add_block(
+        &mut self,
+        mut block: KeyBlock,
+        decoders: &mut DecoderPool<'_, '_>,
+    ) -> Result<(), LoadError> {
+        let len = block.remaining_bytes();
+        if let Some(decoded_bytes_max) = self.dry_run {
+            while len <= decoded_bytes_max && self.context.decode_next(&mut block, 0)?.is_some() {}
             return Ok(());
         }
-        self.batch_bytes += record.len();
-        self.batch.records.push(record);
+        if self.server.is_stopping() {
+            return Err(LoadError::ShuttingDown);
+        }
+        (0..block.key_count().min(len as u64)).for_each(|_| apply_load_delay(&self.server.config));
+        self.add_to_batch(len, len >= BATCH_BYTES, decoders, |batch| batch.key_blocks.push(block))
+    }
+
+    /// Calls `add`, which adds `len` bytes of input to a batch.
+    fn add_to_batch(
+        &mut self,
+        len: usize,
+        is_large: bool,
+        decoders: &mut DecoderPool<'_, '_>,
+        add: impl FnOnce(&mut Batch),
+    ) -> Result<(), LoadError> {
+        if is_large {
+            let (mut batch, worker) = (self.batch.new_sibling(), self.choose_worker()?);
+            add(&mut batch);
+            decoders.decode(batch, worker);
+            return Ok(());
+        }
+        self.batch_bytes += len;
+        add(&mut self.batch);
         let is_full = self.batch.records.len() >= BATCH_RECORDS || self.batch_bytes >= BATCH_BYTES;
         if is_full { self.dispatch_batch() } else { Ok(()) }
     }
 
-    fn decodes_by_nodes(&self, record: &Record) -> bool {
+    fn decodes_in_chunks(&self, record: &Record) -> bool {
         match self.server.engine.store.is_tiered() {
+            _ if record.is_string() => true,
             true => record.has_nodes(),
             false => record.has_nodes_at_least(COMPRESSED_NODES_MIN),
         }
     }
 
-    /// Adds a long value with nodes. It is decoded on this thread as it arrives, so that its nodes
-    /// can be compressed, or move to tiered storage.
+    /// Adds a long string, or a long value with nodes. It is decoded on this thread as it arrives, so
+    /// that it needs no second buffer, and its nodes can be compressed or move to tiered storage.
     fn add_split<R: Read>(
         &mut self,
         record: &Record,
@@ -327,7 +397,7 @@ impl<'a> Loader<'a> {
             return Ok(());
         }
         let mut demoter = LoadDemoter::new(server);
-        let decoded = parser.decode_nodes(record, &context.limits, |nodes, bytes| match dry_run {
+        let on_node = |nodes: &mut dyn TieredNodes, bytes| match dry_run {
             Some(decoded_bytes_max) => bytes <= decoded_bytes_max,
             None => {
                 demoter.on_node(nodes, bytes);
@@ -336,13 +406,18 @@ impl<'a> Loader<'a> {
                 {
                     // The memory of this thread counts only after a correction.
                     server.memory.accounting.correct_if_older(RECHECK_MS);
-                    if must_compress(server) {
+                    if context.must_compress(server) {
                         nodes.compress_all();
                     }
                 }
                 !server.is_stopping()
             }
-        });
+        };
+        let decoded = match record.is_string() {
+            true if dry_run.is_some() => return Ok(()),
+            true => parser.decode_string(record).map(Some),
+            false => parser.decode_nodes(record, &context.limits, on_node),
+        };
         let decoded = decoded.map_err(|error| match error {
             RdbError::Truncated | RdbError::Io(_) => {
                 LoadError::Corrupt { error, at: parser.position() }
@@ -420,6 +495,9 @@ impl<'a> Loader<'a> {
                 Definitions::default(),
                 |_| {},
             )?;
+        }
+        if let (Ok(()), Some(compression)) = (&result, self.context.compression.get()) {
+            self.server.engine.store.compaction.dictionaries.adopt(&compression.dictionaries);
         }
         let Self { stats, open_slots, importing, libraries, indexes, feed_messages, .. } = self;
         let info = RdbInfo { log: stats.log, open_slots, importing };

@@ -110,6 +110,8 @@ pub enum LoadError {
     Corrupt { error: RdbError, at: u64 },
     #[error("{encoding} integrity check failed, {error}{key}")]
     Record { encoding: &'static str, error: RdbError, key: String },
+    #[error("A block of the native snapshot cannot be loaded: {0}")]
+    Block(RdbError),
     #[error("RDB has duplicated key in DB {db}{key}")]
     Duplicate { db: u16, key: String },
     #[error("The snapshot was created by a server with more than {0} databases")]
@@ -298,7 +300,7 @@ fn run(mut loader: Loader<'_>, source: impl Read) -> Result<StagedLoad, LoadErro
 }
 
 fn new_parser<R: Read>(server: &Server, source: R) -> Parser<R> {
-    let mut parser = Parser::new(source);
+    let mut parser = Parser::new(source).accepting_native().splitting_strings();
     if !server.config.rdbchecksum.get() {
         parser = parser.without_checksum();
     }

@@ -1,5 +1,5 @@
 //! Encodes an entry when a walker visits it or a command is about to change it. Long strings are
-//! passed to the sequencer thread, and large collections are copied incrementally.
+//! passed to the sequencer thread, and large values are copied incrementally.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
@@ -15,9 +15,10 @@ use tsubame_storage::keyspace::{
     Admission, Block, Entry, EntrySink, Obj, Usage, ValueRef, key_slot,
 };
 use tsubame_storage::rdb::{Encoder, Format, PartEncoder, Unsupported};
-use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart};
+use tsubame_types::snapshot::{Encodings, IncrementalSnapshot, SnapshotPart};
 
 use super::cold_nodes::ColdRun;
+use super::compression::SavedCompression;
 use super::large::{LargeCopies, Output};
 use super::limit::CopyLimit;
 use super::{MEMORY_BYTES_MAX, SnapshotHandle};
@@ -43,6 +44,8 @@ const PART_BYTES: usize = 32 * 1024;
 pub(super) struct SharedState {
     /// The memory limit of the server at the start, in bytes, or 0.
     pub(super) memory_limit: u64,
+    pub(super) is_native: bool,
+    pub(super) compression: SavedCompression,
     /// The bytes that are waiting to be sequenced, and the sequenced bytes that are waiting to be
     /// written.
     pub(super) unsequenced_bytes: AtomicUsize,
@@ -206,6 +209,12 @@ impl Copier {
         let usage =
             Usage::from_access_bits(entry.access(), self.now_ms, &self.config, &self.admission);
         if entry.is_compact() {
+            let shared_data = &self.shared.compression.shared_data;
+            if self.shared.is_native
+                && self.encoder.compact_entry(&mut block.bytes, (entry, usage), shared_data)
+            {
+                return block.keys += 1;
+            }
             let mut copy = entry.expanded_copy();
             return match long_string(&copy) {
                 // `SharedState::release` would take a second reference for that of the keyspace.
@@ -237,11 +246,12 @@ impl Copier {
         db: u16,
     ) -> Result<(), Unsupported> {
         let mut bytes = Vec::new();
-        let Some(encoder) = PartEncoder::start(self.encoder, &mut bytes, entry, usage)? else {
-            unreachable!("strings are not copied incrementally");
-        };
+        let compressed_nodes = self.shared.compression.has_nodes;
+        let encodings = Encodings { lzf_strings: self.encoder.compress, compressed_nodes };
+        let encoder =
+            PartEncoder::start(self.encoder, &mut bytes, (entry, usage), compressed_nodes)?;
         let (shared, sender) = (self.shared.clone(), self.sender.clone());
-        let output = |seq| RdbOutput { seq, db, encoder, shared, sender };
+        let output = |seq| RdbOutput { seq, db, encoder, encodings, shared, sender };
         self.shared.large_values.start(entry, bytes, output);
         Ok(())
     }
@@ -251,7 +261,7 @@ impl Copier {
 fn long_string(entry: &Entry) -> Option<&Obj> {
     match entry.obj() {
         Some(obj @ Obj::Raw(bytes)) if bytes.len() >= LONG_STRING_BYTES => Some(obj),
-        obj => obj.filter(|obj| matches!(obj, Obj::Long(_))),
+        obj => obj.filter(|obj| matches!(obj, Obj::Long(text) if !text.is_large())),
     }
 }
 
@@ -267,7 +277,7 @@ impl EntrySink for Copier {
         if self.shared.is_aborted() || self.lost_slots.as_ref().is_some_and(is_lost) {
             return;
         }
-        if let Some(Obj::Long(buffer)) = entry.obj() {
+        if let Some(Obj::Long(buffer)) = long_string(entry) {
             // Deleting the key does not free the buffer while the snapshot shares it.
             self.shared.temporary.add(buffer.heap_bytes() as i64);
         }
@@ -287,6 +297,7 @@ pub(super) struct RdbOutput {
     /// The database that held the key at the snapshot point.
     db: u16,
     encoder: PartEncoder,
+    encodings: Encodings,
     shared: Arc<SharedState>,
     sender: Sender<Fragment>,
 }
@@ -309,6 +320,10 @@ impl Output for RdbOutput {
 
     fn is_cancelled(&self) -> bool {
         self.shared.is_aborted()
+    }
+
+    fn encodings(&self) -> Encodings {
+        self.encodings
     }
 
     fn is_full(&self) -> bool {

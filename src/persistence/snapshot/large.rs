@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tsubame_storage::keyspace::{Entry, Key};
-use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
+use tsubame_types::snapshot::{Encodings, IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::cold_nodes::ColdRun;
 use super::retained::Retained;
@@ -29,6 +29,10 @@ pub(super) trait Output: Send + Sync + 'static {
 
     /// Returns `true` if the output is no longer needed. It must stay `true`.
     fn is_cancelled(&self) -> bool;
+
+    fn encodings(&self) -> Encodings {
+        Encodings::default()
+    }
 
     /// Returns `true` if walkers must pause. Writers continue to add parts.
     fn is_full(&self) -> bool;
@@ -104,7 +108,7 @@ impl<O: Output> LargeCopies<O> {
         queue.started += 1;
         queue.copies.push_back(copy.clone());
         drop(queue);
-        entry.obj_mut().expect("a large value is a collection").start_snapshot(copy);
+        entry.obj_mut().expect("a large value is an object").start_snapshot(copy);
     }
 
     /// Continues the oldest copy under the latch of its key, for up to [`LATCH_HOLD_US`]. Returns
@@ -216,6 +220,10 @@ impl<O: Output> SnapshotSink for LargeCopy<O> {
                 self.output.write(&mut state.buffer, part);
             }
         });
+    }
+
+    fn encodings(&self) -> Encodings {
+        self.output.encodings()
     }
 
     fn on_rename(&self, key: &[u8]) {

@@ -12,6 +12,7 @@
 //! their [`limit`].
 
 mod cold_nodes;
+mod compression;
 mod copier;
 mod definitions;
 mod large;
@@ -33,10 +34,11 @@ use tsubame_base::sys::unix_ms;
 use tsubame_cluster::nodes_conf::push_slots;
 use tsubame_storage::extension::RdbExtension;
 use tsubame_storage::keyspace::{Block, EntrySink};
-use tsubame_storage::rdb::{Checksum, Encoder, Format, Unsupported};
+use tsubame_storage::rdb::{Checksum, Encoder, Format, NATIVE_FORMAT, Unsupported};
 use tsubame_storage::stats::ScratchThread;
 use tsubame_storage::tier::ColdReadError;
 
+use self::compression::SavedCompression;
 use self::copier::{Copier, Fragment, SharedState};
 pub(super) use self::definitions::SavedDefinitions;
 use self::limit::{CopyLimit, STALL_TIMEOUT};
@@ -78,9 +80,11 @@ pub enum Header {
     Of(Format),
     /// With a [complete](Format::is_complete) format, the oldest version that has the types of all
     /// values. It is known only at the end, so the caller must then overwrite the start of the
-    /// output with the magic string of [`SnapshotPoint::format`]. The checksum anticipates that.
+    /// output with [`SnapshotPoint::magic`]. The checksum anticipates that.
     /// If the encoder's format cannot hold the data, the default format replaces it.
     Oldest,
+    /// A native snapshot. It ignores the encoder's format, and always has checksums.
+    Native,
 }
 
 /// Reports the progress of a snapshot and allows it to be cancelled.
@@ -133,8 +137,9 @@ pub enum SnapshotError {
 /// The server state that was captured at the snapshot point.
 #[derive(Debug, Clone)]
 pub struct SnapshotPoint {
-    /// The format that the finished snapshot declares.
-    pub format: Format,
+    /// The magic string that the finished snapshot declares.
+    pub magic: &'static [u8; 9],
+    format: Format,
     /// The number of changes since startup.
     pub changes: u64,
     definitions: SavedDefinitions,
@@ -179,10 +184,15 @@ pub(crate) fn take_with_permit(
     out: &mut dyn Write,
 ) -> Result<SnapshotPoint, SnapshotError> {
     let SnapshotOptions { encoder, header, has_checksum, at_snapshot_point, handle } = options;
+    let is_native = header == Header::Native;
+    let encoder = if is_native { Encoder { format: NATIVE_FORMAT, ..encoder } } else { encoder };
     let (sender, fragments) = channel();
     let limit = CopyLimit::new(server.memory.snapshot_backpressure.clone());
     let memory_limit = server.engine.store.compaction.memory_limit();
-    let shared = Arc::new(SharedState { memory_limit, handle, limit, ..SharedState::default() });
+    let compression = SavedCompression::capture(server, is_native);
+    let shared =
+        SharedState { memory_limit, is_native, compression, handle, limit, ..Default::default() };
+    let shared = Arc::new(shared);
     let config = server.config.clone();
     let mut copier = Copier {
         encoder,
@@ -207,7 +217,7 @@ pub(crate) fn take_with_permit(
     let spool = Spool::new(spill_area(server), 2 * shared.queued_bytes_max(), &shared);
     let (result, fragments) = std::thread::scope(|scope| {
         let (shared, point, producer) = (&*shared, &point, spool.producer());
-        let checksum = has_checksum.then(Checksum::new);
+        let checksum = (has_checksum || is_native).then(Checksum::new);
         let sequencer = scope.spawn(move || {
             let _scratch = server.memory.accounting.scratch_thread(&shared.temporary);
             // Declared after `_scratch`, so that it is dropped while this thread's allocations are
@@ -243,7 +253,7 @@ pub(crate) fn take_with_permit(
             encoder.format.version()
         );
     }
-    result.map(|format| SnapshotPoint { format, ..point })
+    result.map(|magic| SnapshotPoint { magic, ..point })
 }
 
 /// Wraps the destination so that its allocations are not accounted to the snapshot. It may pass
@@ -327,5 +337,14 @@ fn create_snapshot_point(
     }
     let format = copier.encoder.format;
     let definitions = SavedDefinitions::capture(&server);
-    Ok(SnapshotPoint { format, changes, definitions, db_sizes: sizes, aux_fields, importing })
+    let magic = format.magic();
+    Ok(SnapshotPoint {
+        magic,
+        format,
+        changes,
+        definitions,
+        db_sizes: sizes,
+        aux_fields,
+        importing,
+    })
 }

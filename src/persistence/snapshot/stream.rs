@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 
 use tsubame_base::sys::unix_ms;
 use tsubame_config::{Config, VALKEY_VERSION};
-use tsubame_storage::extension::RdbExtension;
 use tsubame_storage::keyspace::{Block, Usage};
-use tsubame_storage::rdb::{Checksum, Encoder, Format, PartEncoder};
+use tsubame_storage::rdb::{Checksum, Encoder, Format, NATIVE_MAGIC, PartEncoder};
 use tsubame_storage::tier::ColdReadError;
 use tsubame_types::snapshot::SnapshotPart;
 
@@ -65,16 +64,16 @@ impl SnapshotWriter<'_> {
         self.out.write_all(bytes)
     }
 
-    /// Writes the complete RDB stream from the fragments that the workers send. Returns the format
-    /// that it declares.
+    /// Writes the complete RDB stream from the fragments that the workers send. Returns the magic
+    /// string that it declares.
     pub(super) fn run(
         &mut self,
         header: Header,
         fragments: &Receiver<Fragment>,
-    ) -> Result<Format, SnapshotError> {
+    ) -> Result<&'static [u8; 9], SnapshotError> {
         let written = match header {
             Header::Of(format) => format,
-            Header::Oldest => self.encoder.format,
+            Header::Oldest | Header::Native => self.encoder.format,
         };
         self.write_header(written)?;
         loop {
@@ -112,11 +111,15 @@ impl SnapshotWriter<'_> {
         };
         let format =
             if self.has_short_backlen() { format.with_short_backlens(written) } else { format };
-        let checksum = self.checksum.as_ref();
-        let checksum = checksum.map(|it| it.with_start(self.len, written.magic(), format.magic()));
+        let (old, magic) = (self.magic(written), self.magic(format));
+        let checksum = self.checksum.as_ref().map(|it| it.with_start(self.len, old, magic));
         self.out.write_all(&checksum.unwrap_or(0).to_le_bytes())?;
         self.out.flush()?;
-        Ok(format)
+        Ok(magic)
+    }
+
+    fn magic(&self, format: Format) -> &'static [u8; 9] {
+        if self.shared.is_native { NATIVE_MAGIC } else { format.magic() }
     }
 
     fn has_short_backlen(&self) -> bool {
@@ -220,7 +223,7 @@ impl SnapshotWriter<'_> {
     }
 
     fn write_fragment(&mut self, fragment: Fragment) -> Result<(), SnapshotError> {
-        let len = fragment.len();
+        let (len, is_block) = (fragment.len(), matches!(fragment, Fragment::Block(_)));
         let (db, keys, bytes) = match fragment {
             Fragment::Block(mut block) => {
                 self.encode_stubs(&mut block)?;
@@ -243,6 +246,11 @@ impl SnapshotWriter<'_> {
         } else {
             limit.copied_bytes.store(0, Ordering::Relaxed);
             self.select_db(db)?;
+        }
+        if is_block && self.shared.is_native {
+            let mut header = Vec::new();
+            self.encoder.block_header(&mut header, keys, &bytes);
+            self.write(&header)?;
         }
         self.write(&bytes)?;
         limit.record_progress();
@@ -324,8 +332,7 @@ impl SnapshotWriter<'_> {
             true => ("valkey-ver", VALKEY_VERSION.to_owned()),
             false => ("redis-ver", self.server.config.reported_redis_version()),
         };
-        let mut header = Vec::new();
-        encoder.header(&mut header);
+        let mut header = self.magic(format).to_vec();
         let aux_fields = [
             (version.0, version.1),
             ("redis-bits", usize::BITS.to_string()),
@@ -335,12 +342,9 @@ impl SnapshotWriter<'_> {
         for (name, value) in aux_fields.iter().chain(&self.point.aux_fields) {
             encoder.aux(&mut header, name, value);
         }
-        let used = self.server.memory.accounting.counted();
-        if self.server.engine.store.compaction.saved_bytes() > used / 8 {
-            encoder.aux(&mut header, RdbExtension::CompressedMemory.tag(), used.to_string());
-        }
         self.write(&std::mem::take(&mut header))?;
-        let (server, point) = (self.server, self.point);
+        let (server, shared, point) = (self.server, self.shared, self.point);
+        shared.compression.write(encoder, |piece| self.write(piece))?;
         point.definitions.write(server, encoder, |piece| self.write(piece))?;
         for import in &self.point.importing {
             encoder.slot_import(&mut header, import.name.as_str(), &import.ranges);

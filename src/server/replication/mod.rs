@@ -39,6 +39,9 @@ pub const NO_PRIMARY_HOST: &str = "?";
 /// migration. A Tsubame primary replies with the same word. Redis and Valkey ignore it.
 pub const TSUBAME_CAPA: &str = "tsubame";
 
+/// The capability of a replica with `rdb-format native`. It names the version that the replica reads.
+pub const NATIVE_CAPA: &str = "tsubame-native-1";
+
 /// The options that a replica announced with REPLCONF before it requested a sync.
 #[derive(Debug, Clone, Default)]
 pub struct ReplicaHandshake {
@@ -57,6 +60,8 @@ pub struct ReplicaHandshake {
     pub version: Option<(u32, u32)>,
     /// The replica has announced [`TSUBAME_CAPA`].
     pub is_tsubame: bool,
+    /// The replica has announced [`NATIVE_CAPA`].
+    pub wants_native: bool,
     /// Redis 8 and later offer a second connection for the snapshot.
     pub offers_rdb_channel: bool,
     /// The replica wants only the snapshot, without the replication stream.

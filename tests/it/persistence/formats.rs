@@ -17,7 +17,7 @@ use crate::support::{Reply, Server, wait_until};
 
 #[test]
 fn rdb_files_are_loaded() {
-    for fixture in fixtures("rdb") {
+    for fixture in ["rdb", "native"].into_iter().flat_map(fixtures) {
         run_tool(&fixture, "check-rdb dump.rdb");
         assert_recorded_replies(&start_from(&fixture, &[]), &fixture);
     }

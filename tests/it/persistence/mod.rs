@@ -1,13 +1,16 @@
 //! RDB files, the AOF, serialized values and the operation log.
 
 mod aof;
+mod dictionaries;
 mod dump_restore;
 mod formats;
 #[cfg(target_os = "linux")]
 mod fsync;
 mod interchange;
+mod large_strings;
 mod large_values;
 pub(crate) mod module_data;
+mod native;
 mod newer_files;
 mod older_encodings;
 mod oplog;

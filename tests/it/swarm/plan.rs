@@ -99,6 +99,8 @@ features! {
     DatabaseLimits,
     /// Change feeds, from one of which a copy of its keys is rebuilt.
     Feed,
+    /// Native snapshots, for files and full syncs.
+    Native,
 }
 
 use Feature::*;
@@ -126,7 +128,7 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn random(seed: u64, rng: &mut StdRng) -> Self {
         let is_on = |feature: &Feature| {
-            ![Strong, Group, DatabaseLimits, Feed].contains(feature)
+            ![Strong, Group, DatabaseLimits, Feed, Native].contains(feature)
                 && rng.random_bool(feature.probability())
         };
         let mut features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
@@ -183,6 +185,11 @@ impl Plan {
         }
         if !is_cluster && plan.has(Replicas) && seed.is_multiple_of(2) {
             plan.features.insert(Group);
+        }
+        if plan.is_tiered() {
+            plan.features.remove(&Native);
+        } else if seed % 4 != 2 {
+            plan.features.insert(Native);
         }
         if seed % 2 == 1 || plan.has(DatabaseLimits) {
             plan.features.insert(DatabaseLimits);
@@ -257,6 +264,9 @@ impl Plan {
         }
         if self.has(Feed) {
             settings.push(("change-feed", super::feed::DEFINITIONS));
+        }
+        if self.has(Native) {
+            settings.push(("rdb-format", "native"));
         }
         if self.has(CompactAll) {
             settings.push(("compact-all", "yes"));

@@ -262,12 +262,13 @@ impl Checker<'_> {
     /// Checks the RDB preamble. Returns the file, the bytes already read beyond the preamble, and
     /// their offset.
     fn check_preamble(&mut self, mut file: File) -> Result<(File, Vec<u8>, u64), CheckError> {
-        let mut parser = rdb::Parser::new(&mut file).accepting_newer();
+        let mut parser = rdb::Parser::new(&mut file).accepting_newer().accepting_native();
         let mut keys = 0;
         loop {
             match parser.next() {
                 Ok(Item::End) => break,
                 Ok(Item::Key(_)) => keys += 1,
+                Ok(Item::Block(block)) => keys += block.key_count(),
                 Ok(_) => {}
                 Err(error) => {
                     let at = parser.position();
@@ -303,8 +304,8 @@ fn truncate(path: &Path, len: u64) -> io::Result<()> {
 /// Returns `true` if the file starts with an RDB signature.
 pub fn has_rdb_magic(file: &mut impl Read) -> io::Result<bool> {
     let mut head = Vec::new();
-    file.take(6).read_to_end(&mut head)?;
-    Ok(head.starts_with(b"REDIS") || head == b"VALKEY" || head.starts_with(rdb::COMPRESSED_MAGIC))
+    file.take(rdb::NATIVE_MAGIC.len() as u64).read_to_end(&mut head)?;
+    Ok(rdb::split_magic(&head).is_some() || head.starts_with(rdb::COMPRESSED_MAGIC))
 }
 
 /// Returns `true` if the first non-comment line is a manifest entry.

@@ -74,7 +74,7 @@ impl Keyspace<'_> {
     /// Stores a string that shares the buffer of its request.
     #[cold]
     fn set_shared(&mut self, key: &Key<'_>, value: SharedBytes, ttl: Ttl) {
-        let mut obj = Some(Obj::Long(Box::new(value)));
+        let mut obj = Some(Obj::shared(value));
         let found = self.modify_entry(key, |entry| {
             let is_string = matches!(entry.kind(), ObjType::String);
             if let Some(obj) = obj.take_if(|_| is_string) {
@@ -135,7 +135,8 @@ impl Keyspace<'_> {
             let zeros = if len < LONG_BYTES { Vec::new() } else { vec![0; len] };
             self.set_raw(key, zeros);
         }
-        let result = self.modify_ranges(key, ranges, |entry| entry.modify_bytes(len, modify));
+        let result =
+            self.modify_ranges(key, ranges.clone(), |entry| entry.modify_bytes(ranges, modify));
         Ok((result, old_len.is_none_or(|old_len| old_len < len)))
     }
 

@@ -779,15 +779,16 @@ impl<'a> Keyspace<'a> {
     /// `new` event; the caller reports the change.
     pub fn move_entry(&mut self, from: &Key<'_>, to_db: u16, to: &Key<'_>) {
         let db = self.db;
-        if self.effects.undo.is_active() {
-            self.save_value(db, from);
-        }
+        let is_moved_back = self.effects.undo.is_active() && self.save_before_move(db, from);
         let Some(entry) = self.db_for_key_mut(db, from).remove(from) else { return };
-        if self.effects.undo.is_active() {
+        if self.effects.undo.is_active() && !is_moved_back {
             self.save_move((db, from), (to_db, to), &entry);
         }
         let entry = if from.bytes == to.bytes { entry } else { entry.renamed(to.bytes) };
         self.with_db(to_db).insert_entry(to, entry);
+        if is_moved_back {
+            self.effects.undo.save_moved_string((db, from), (to_db, to));
+        }
     }
 
     /// Sets or clears the expiry time of an existing key.

@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use tsubame_types::codec;
-use zstd::zstd_safe::{CDict, DDict};
+use tsubame_types::codec::{self, PreparedDictionary};
+use zstd::zstd_safe::CDict;
 
 /// Level 3 saves 4% more than level 1. Below this memory limit, its larger tables take more than
 /// that.
@@ -20,13 +20,13 @@ const MOVES_MAX: i64 = 4 * OBSOLETE_VALUES_MAX;
 
 /// What is needed to decompress values. Each of them holds a reference.
 pub(crate) struct Dictionary {
-    prepared: DDict<'static>,
+    pub(crate) prepared: PreparedDictionary,
     pub(crate) values: AtomicI64,
     /// Those of the values that are hashes.
     pub(crate) hashes: AtomicI64,
     /// The original size of the values minus that of their payloads.
     pub(crate) saved_bytes: AtomicI64,
-    is_replaced: AtomicBool,
+    pub(super) is_replaced: AtomicBool,
     /// The sweeps have been asked to move the remaining values.
     pub(crate) is_retiring: AtomicBool,
     /// The attempts to move a value to a newer dictionary.
@@ -40,9 +40,23 @@ pub(crate) struct Codec {
 }
 
 impl Dictionary {
+    /// Returns `None` if the content is invalid.
+    pub(crate) fn new(content: Vec<u8>) -> Option<Arc<Self>> {
+        (content.len() <= DICTIONARY_BYTES_MAX).then_some(())?;
+        Some(Arc::new(Self {
+            prepared: PreparedDictionary::new(content)?,
+            values: AtomicI64::new(0),
+            saved_bytes: AtomicI64::new(0),
+            is_replaced: AtomicBool::new(false),
+            hashes: AtomicI64::new(0),
+            is_retiring: AtomicBool::new(false),
+            moves: AtomicI64::new(0),
+        }))
+    }
+
     /// Fills `text`, which must have the original length.
     pub(crate) fn decompress(&self, payload: &[u8], text: &mut [u8]) {
-        codec::decompress_with(&self.prepared, payload, text);
+        assert!(self.prepared.decompress(payload, text), "a compressed value is corrupt");
     }
 
     /// Counts a value that was created (1) or dropped (-1).
@@ -69,7 +83,7 @@ impl Dictionary {
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
-        self.prepared.sizeof()
+        self.prepared.heap_bytes()
     }
 }
 
@@ -77,19 +91,19 @@ impl Codec {
     /// Trains a dictionary on the concatenated `samples` with these lengths. That takes about
     /// 15 ms for each megabyte.
     pub(crate) fn train(samples: &[u8], lens: &[usize], memory_limit: u64) -> Self {
-        let level = if (1..LEVEL_3_LIMIT_BYTES_MIN).contains(&memory_limit) { 1 } else { 3 };
         let content =
             codec::train_dictionary(samples, lens, DICTIONARY_BYTES_MAX.min(samples.len() / 8));
-        let dictionary = Arc::new(Dictionary {
-            prepared: DDict::create(&content),
-            values: AtomicI64::new(0),
-            saved_bytes: AtomicI64::new(0),
-            is_replaced: AtomicBool::new(false),
-            hashes: AtomicI64::new(0),
-            is_retiring: AtomicBool::new(false),
-            moves: AtomicI64::new(0),
-        });
-        Self { prepared: CDict::create(&content, level), dictionary }
+        let codec = Dictionary::new(content).and_then(|it| Self::new(it, memory_limit));
+        codec.expect("a trained dictionary is valid")
+    }
+
+    /// Returns `None` if the dictionary is not valid for compression.
+    pub(super) fn new(dictionary: Arc<Dictionary>, memory_limit: u64) -> Option<Self> {
+        let level = if (1..LEVEL_3_LIMIT_BYTES_MIN).contains(&memory_limit) { 1 } else { 3 };
+        Some(Self {
+            prepared: CDict::try_create(dictionary.prepared.content(), level)?,
+            dictionary,
+        })
     }
 
     /// Replaces the contents of `payload`. Returns `false` if compression fails.

@@ -9,6 +9,7 @@ use tsubame_base::sys::allocation_bytes;
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 use tsubame_types::hash::Hash;
 use tsubame_types::list::List;
+use tsubame_types::long_string::LongString;
 use tsubame_types::node_tiering::{NodeError, NodeLoader, TieredNodes};
 use tsubame_types::set::Set;
 use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotSink};
@@ -60,7 +61,7 @@ pub enum Obj {
     Raw(Vec<u8>),
     /// A long string in a reference-counted buffer, which can be shared with a request or with
     /// replies.
-    Long(Box<SharedBytes>),
+    Long(Box<LongString>),
     List(List),
     Set(Set),
     Zset(Zset),
@@ -97,11 +98,11 @@ macro_rules! dispatch {
 impl Obj {
     /// Creates a string value, choosing the representation by length.
     pub fn text(bytes: Vec<u8>) -> Self {
-        if bytes.len() < SHARED_BYTES_MIN {
-            Self::Raw(bytes)
-        } else {
-            Self::Long(Box::new(bytes.into()))
-        }
+        if bytes.len() < SHARED_BYTES_MIN { Self::Raw(bytes) } else { Self::shared(bytes.into()) }
+    }
+
+    pub fn shared(bytes: SharedBytes) -> Self {
+        Self::Long(Box::new(bytes.into()))
     }
 
     /// Creates a value without contents, which represents a detached value of the given type.
@@ -271,7 +272,7 @@ impl Obj {
     }
 }
 
-/// A value whose type has no incremental snapshots, such as a string, never counts as large.
+/// A value whose type has no incremental snapshots, such as a short string, never counts as large.
 impl IncrementalSnapshot for Obj {
     fn is_large(&self) -> bool {
         self.incremental().is_some_and(IncrementalSnapshot::is_large)
@@ -300,11 +301,11 @@ impl IncrementalSnapshot for Obj {
 
 impl Obj {
     fn incremental(&self) -> Option<&dyn IncrementalSnapshot> {
-        dispatch!(&*self, value => Value::incremental(value), _ => None)
+        dispatch!(&*self, value => Value::incremental(value), Self::Long(it) => Some(&**it), _ => None)
     }
 
     fn incremental_mut(&mut self) -> Option<&mut dyn IncrementalSnapshot> {
-        dispatch!(&mut *self, value => Value::incremental_mut(value), _ => None)
+        dispatch!(&mut *self, value => Value::incremental_mut(value), Self::Long(it) => Some(&mut **it), _ => None)
     }
 
     /// Drops the value, or transfers it to the snapshot that is still copying it.

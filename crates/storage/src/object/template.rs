@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tsubame_types::table::hash_bytes;
 
 /// Beyond this many templates, hashes keep their own names.
-const TEMPLATES_MAX: usize = 16_384;
+pub(crate) const TEMPLATES_MAX: usize = 16_384;
 
 /// Shorter names take no more space than the address of a template.
 const NAMES_BYTES_MIN: usize = 8;
@@ -82,6 +82,18 @@ impl Template {
         Some(template)
     }
 
+    /// Returns a template for `names`, even if no other hash has them.
+    pub(crate) fn for_names(names: &[u8]) -> Arc<Self> {
+        let hash = hash_bytes(names);
+        let listed = Self::find_or_insert(hash, names).filter(|it| *it.names == *names);
+        listed.unwrap_or_else(|| Arc::new(Self { hash, names: names.into() }))
+    }
+
+    pub(crate) fn all() -> Vec<Arc<Self>> {
+        // Dropping the last reference takes the lock, so nothing may be dropped here.
+        TEMPLATES.lock().values().filter_map(Weak::upgrade).collect()
+    }
+
     pub(crate) fn names(&self) -> &[u8] {
         &self.names
     }
@@ -112,8 +124,7 @@ impl Drop for Template {
 impl TemplateStats {
     /// Visits all templates.
     pub fn read() -> Self {
-        // Dropping the last reference takes the lock, so it must be released first.
-        let templates: Vec<_> = TEMPLATES.lock().values().filter_map(Weak::upgrade).collect();
+        let templates = Template::all();
         let mut stats = Self { templates: templates.len(), ..Self::default() };
         for template in templates {
             let hashes = Arc::strong_count(&template) - 1;

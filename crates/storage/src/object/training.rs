@@ -4,6 +4,7 @@
 //! compression ratio has changed. They stay pending while a temporary thread trains on them. A new
 //! dictionary starts a *generation*, in which the sweeps retry the values that they have rejected.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -15,6 +16,7 @@ use tsubame_types::codec::looks_random;
 use tsubame_types::table::hash_bytes;
 
 use super::dictionary::{Codec, Dictionary};
+use super::restored::RestoredDictionaries;
 
 /// The limit of an embedded value, with room for the fields of a compact entry.
 const PAYLOAD_BYTES_MAX: usize = u16::MAX as usize - 24;
@@ -123,9 +125,10 @@ pub(crate) enum Attempt {
 }
 
 /// Compresses or samples the values of one step of work.
-#[derive(Debug)]
 pub struct Compressor<'a> {
     dictionaries: &'a Arc<Dictionaries>,
+    /// If this is set, it replaces `codec`, and nothing is sampled.
+    restored: Option<&'a RestoredDictionaries>,
     codec: Option<Arc<Codec>>,
     phase: Phase,
     urgency: Urgency,
@@ -158,6 +161,7 @@ impl Dictionaries {
     ) -> Compressor<'a> {
         Compressor {
             dictionaries: self,
+            restored: None,
             codec: state.codec.clone(),
             phase: state.phase,
             urgency: if is_forced { Urgency::Immediate } else { urgency },
@@ -202,6 +206,34 @@ impl Dictionaries {
     /// freed with the last of them.
     pub fn clear(&self) {
         self.state.lock().clear();
+    }
+
+    /// Returns the `count_max` dictionaries that save most memory. The newest comes last.
+    pub(crate) fn in_use(&self, count_max: usize) -> Vec<Arc<Dictionary>> {
+        let all = Vec::from_iter(self.state.lock().all.iter().filter_map(Weak::upgrade));
+        let used = all.into_iter().enumerate().filter(|it| it.1.values.load(Ordering::Relaxed) > 0);
+        let mut used = Vec::from_iter(used);
+        used.sort_by_cached_key(|it| Reverse(it.1.saved_bytes.load(Ordering::Relaxed)));
+        used.truncate(count_max);
+        used.sort_by_key(|(age, _)| *age);
+        used.into_iter().map(|(_, dictionary)| dictionary).collect()
+    }
+
+    /// Takes over the dictionaries of a snapshot that has been loaded, if it has any.
+    pub fn adopt(&self, restored: &RestoredDictionaries) {
+        let (codec, mut state) = (restored.current().cloned(), self.state.lock());
+        for dictionary in restored.all() {
+            let is_current =
+                codec.as_ref().is_some_and(|it| Arc::ptr_eq(&it.dictionary, dictionary));
+            dictionary.is_replaced.store(!is_current, Ordering::Relaxed);
+            state.all.push(Arc::downgrade(dictionary));
+        }
+        if codec.is_some() {
+            state.clear();
+            state.all.retain(|dictionary| dictionary.strong_count() > 0);
+            (state.codec, state.phase, state.last_used_ms) =
+                (codec, Phase::Compressing, monotonic_ms());
+        }
     }
 
     /// Starts the training with the samples so far, if there are any.
@@ -316,7 +348,15 @@ impl Samples {
     }
 }
 
-impl Compressor<'_> {
+impl<'a> Compressor<'a> {
+    /// Uses the dictionaries of a snapshot, if it has any.
+    pub fn with_restored(mut self, restored: &'a RestoredDictionaries) -> Self {
+        if !restored.is_empty() {
+            (self.restored, self.phase) = (Some(restored), Phase::Compressing);
+        }
+        self
+    }
+
     /// Returns `true` if no value is compressed until a running training ends.
     pub fn is_waiting(&self) -> bool {
         self.phase == Phase::Training && !self.is_ready()
@@ -339,7 +379,8 @@ impl Compressor<'_> {
         }
         let is_sample = self.phase == Phase::Sampling
             && self.add_sample(key, &text[..text.len().min(SAMPLE_BYTES_MAX)]);
-        let Some(codec) = self.codec.as_ref().filter(|_| self.is_ready()) else {
+        let chosen = self.restored.and_then(|it| it.choose(text));
+        let Some(codec) = chosen.or(self.codec.as_ref().filter(|_| self.is_ready())) else {
             return Err(if is_sample { Attempt::Sampled } else { Attempt::Deferred });
         };
         let is_kept = codec.compress(text, &mut self.payload)
@@ -384,6 +425,7 @@ impl Drop for Compressor<'_> {
     fn drop(&mut self) {
         // A sample of the measurements is enough.
         if self.measured.0 > 0
+            && self.restored.is_none()
             && let Some(mut state) = self.dictionaries.state.try_lock()
         {
             let window_bytes = if self.is_forced { FORCED_SAMPLES_BYTES.1 } else { WINDOW_BYTES };

@@ -91,17 +91,27 @@ pub(super) const REDIS_VERSION_MAX: u16 = 17;
 pub enum Dialect {
     Redis,
     Valkey,
+    /// The codes of Redis, and those of [native snapshots](super::native).
+    Native,
 }
 
 impl Dialect {
     /// Returns `true` if all types of this version are known.
     pub fn knows(self, version: u16) -> bool {
-        version <= if self == Self::Redis { REDIS_VERSION_MAX } else { Format::Valkey80.version() }
+        match self {
+            Self::Redis => version <= REDIS_VERSION_MAX,
+            Self::Valkey => version <= Format::Valkey80.version(),
+            Self::Native => version == 1,
+        }
     }
 }
 
 /// Opcodes, which can appear in place of a value type.
 pub(super) mod op {
+    /// In a block of a native snapshot: a compact entry. Its encoding is added to this code.
+    pub(in crate::rdb) const COMPACT: u8 = 64;
+    /// In a native snapshot: a block of keys.
+    pub(in crate::rdb) const BLOCK: u8 = 100;
     /// The access time of a key in Redis Enterprise with flash storage.
     pub(in crate::rdb) const RAM_LRU: u8 = 107;
     /// The slot of the following keys in Redis Enterprise.
@@ -139,10 +149,13 @@ pub(super) mod item {
 /// The container types of a quicklist node.
 pub(super) const NODE_PLAIN: u8 = 1;
 pub(super) const NODE_PACKED: u8 = 2;
+/// In a native snapshot, this is added to the type of a compressed node.
+pub(super) const NODE_COMPRESSED: u8 = 4;
 
 /// Flags for type codes whose meaning is specific to one dialect.
 const REDIS: u16 = 0x100;
 const VALKEY: u16 = 0x200;
+const NATIVE: u16 = 0x400;
 
 /// An RDB value type: a data type and its encoding. The low byte is the type code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -207,6 +220,9 @@ pub(super) enum RdbType {
     /// A set whose member expiry times are relative to the earliest one. Valkey does not use this
     /// code, so both dialects accept it.
     SetTtls = 35,
+    /// A `ListQuicklist2` and a `Stream5` that can have compressed nodes.
+    NativeList = NATIVE | 62,
+    NativeStream = NATIVE | 63,
 }
 
 const TYPES: [RdbType; 36] = [
@@ -267,7 +283,7 @@ const fn build_type_table(excluded_dialect: u16) -> [Option<RdbType>; 36] {
 impl RdbType {
     pub(super) fn from_code(code: u8, dialect: Dialect) -> Option<Self> {
         let table = match dialect {
-            Dialect::Redis => &REDIS_TYPES,
+            Dialect::Redis | Dialect::Native => &REDIS_TYPES,
             Dialect::Valkey => &VALKEY_TYPES,
         };
         *table.get(usize::from(code))?
@@ -278,11 +294,22 @@ impl RdbType {
     pub(super) fn in_file(code: u8, (version, dialect): (u16, Dialect)) -> Option<Self> {
         match (code, dialect) {
             (..22, _) => Self::from_code(code, dialect),
+            (62, Dialect::Native) => Some(Self::NativeList),
+            (63, Dialect::Native) => Some(Self::NativeStream),
             // Redis has had this code only since version 12.
             (22, Dialect::Redis) if version < 12 => Some(Self::HashExpiry),
             // A later Valkey may assign the codes that this server has borrowed from Redis.
             (23.., Dialect::Valkey) if version > 80 => None,
             _ => Self::from_code(code, dialect),
+        }
+    }
+
+    /// Returns the standard type with the same layout.
+    pub(super) fn standard(self) -> Self {
+        match self {
+            Self::NativeList => Self::ListQuicklist2,
+            Self::NativeStream => Self::Stream5,
+            other => other,
         }
     }
 
@@ -332,7 +359,7 @@ impl RdbType {
     /// Returns `true` for a list or a stream whose nodes can be decoded one by one.
     #[inline]
     pub(super) fn has_nodes(self) -> bool {
-        self == Self::ListQuicklist2 || self.type_name() == "stream"
+        self.standard() == Self::ListQuicklist2 || self.type_name() == "stream"
     }
 
     /// Returns the name that TYPE reports.
@@ -362,6 +389,7 @@ impl RdbType {
             Self::Stream1 | Self::Stream2 | Self::Stream3 | Self::Stream4 | Self::Stream5 => {
                 "stream"
             }
+            Self::NativeList | Self::NativeStream => self.standard().type_name(),
             Self::Array => "array",
             Self::ModulePreGa | Self::Module => "module",
         }

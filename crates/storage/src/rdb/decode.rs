@@ -16,8 +16,9 @@ use tsubame_types::table::hash_bytes;
 use tsubame_types::zset::{AddOutcome, Zset};
 use tsubame_types::{Limits, zset};
 
-use super::code::{NODE_PACKED, NODE_PLAIN, RdbType};
+use super::code::{NODE_COMPRESSED, NODE_PACKED, NODE_PLAIN, RdbType};
 use super::error::RdbError;
+use super::long_value::LongValue;
 use super::reader::{EncodedString, Reader};
 use super::template::Templates;
 use super::{module, roaring, stream, ziplist, zipmap};
@@ -132,6 +133,11 @@ pub(super) fn decode_entry(
         | RdbType::Stream3
         | RdbType::Stream4
         | RdbType::Stream5 => Obj::Stream(Box::new(stream::decode(kind, reader)?)),
+        RdbType::NativeList | RdbType::NativeStream => {
+            let mut value = LongValue::new(kind, limits.list);
+            (0..reader.length()?).try_for_each(|_| value.decode_node(reader).map(drop))?;
+            value.finish(reader)?
+        }
         RdbType::Module => Obj::Extension(module::decode(reader)?),
         RdbType::Array => Obj::Extension(module::decode_array(reader)?),
         RdbType::ModulePreGa => return Err(RdbError::Module(module_name(reader.length()?))),
@@ -161,7 +167,7 @@ fn is_empty(obj: &Obj) -> bool {
     }
 }
 
-fn decode_string(
+pub(super) fn decode_string(
     key: &[u8],
     text: EncodedString<'_>,
     expires_at_ms: Option<u64>,
@@ -173,7 +179,7 @@ fn decode_string(
 }
 
 #[inline]
-fn string_entry(key: &[u8], bytes: Cow<'_, [u8]>, expires_at_ms: Option<u64>) -> Entry {
+pub(super) fn string_entry(key: &[u8], bytes: Cow<'_, [u8]>, expires_at_ms: Option<u64>) -> Entry {
     match bytes {
         // Reuse the decompression buffer to avoid a copy. The string is too long to be an integer.
         Cow::Owned(bytes) if bytes.len() > EMBEDDED_BYTES_MAX => {
@@ -208,23 +214,31 @@ pub(super) fn decode_list_nodes(
         if kind == RdbType::ListQuicklist {
             list.append_listpack(ziplist::to_listpack(&reader.string()?)?);
         } else {
-            decode_list_node(reader, &mut list)?;
+            decode_list_node(kind, reader, &mut list)?;
         }
     }
     Ok(list)
 }
 
-/// Appends the next node of a `ListQuicklist2`, and returns its size.
+/// Appends the next node of a `ListQuicklist2` or a `NativeList`, and returns its size.
 pub(super) fn decode_list_node(
+    kind: RdbType,
     reader: &mut Reader<'_>,
     list: &mut ListLoader,
 ) -> Result<usize, RdbError> {
     let container = reader.length()?;
     let node = reader.string()?;
+    const CORRUPT: RdbError = RdbError::Malformed("corrupt quicklist node");
     match u8::try_from(container) {
         Ok(NODE_PACKED) => list.append_listpack(decode_listpack(&node)?),
         Ok(NODE_PLAIN) if !node.is_empty() => list.append_plain(&node),
-        _ => return Err(RdbError::Malformed("corrupt quicklist node")),
+        Ok(code)
+            if kind == RdbType::NativeList
+                && matches!(code ^ NODE_COMPRESSED, NODE_PLAIN | NODE_PACKED) =>
+        {
+            return list.append_compressed(code & NODE_PLAIN != 0, &node).ok_or(CORRUPT);
+        }
+        _ => return Err(CORRUPT),
     }
     Ok(node.len())
 }
@@ -372,22 +386,7 @@ fn insert_member(
 
 fn decode_listpack_zset(pack: Listpack, limits: zset::Limits) -> Result<Zset, RdbError> {
     check_pairs(&pack)?;
-    let score_of = |value: Value<'_>| match value {
-        Value::Int(int) => Some(int as f64),
-        Value::Str(text) => {
-            std::str::from_utf8(text).ok()?.parse().ok().filter(|score: &f64| !score.is_nan())
-        }
-    };
-    let mut last: Option<(f64, Value<'_>)> = None;
-    let mut is_ordered = true;
-    for (member, score) in pack.pairs() {
-        let score = score_of(score).ok_or(RdbError::Malformed("score is not a number"))?;
-        is_ordered &= last.is_none_or(|(last_score, last_member)| {
-            last_score < score || last_score == score && is_before(last_member, member)
-        });
-        last = Some((score, member));
-    }
-    if !is_ordered {
+    if !is_ordered(pack.pairs())? {
         // No server writes an unsorted listpack, but range queries depend on the order.
         let mut zset = Zset::new();
         for (member, score) in pack.pairs() {
@@ -399,6 +398,30 @@ fn decode_listpack_zset(pack: Listpack, limits: zset::Limits) -> Result<Zset, Rd
     let mut zset = Zset::from_listpack(pack);
     zset.convert_for_size_hint(zset.len(), 0, limits);
     Ok(zset)
+}
+
+/// Returns `true` if the members and scores of a sorted set ascend. Fails for an invalid score.
+pub(super) fn is_ordered<'v>(
+    pairs: impl Iterator<Item = (Value<'v>, Value<'v>)>,
+) -> Result<bool, RdbError> {
+    let (mut last, mut is_ordered): (Option<(f64, Value<'_>)>, _) = (None, true);
+    for (member, score) in pairs {
+        let score = score_of(score).ok_or(RdbError::Malformed("score is not a number"))?;
+        is_ordered &= last.is_none_or(|(last_score, last_member)| {
+            last_score < score || last_score == score && is_before(last_member, member)
+        });
+        last = Some((score, member));
+    }
+    Ok(is_ordered)
+}
+
+fn score_of(value: Value<'_>) -> Option<f64> {
+    match value {
+        Value::Int(int) => Some(int as f64),
+        Value::Str(text) => {
+            std::str::from_utf8(text).ok()?.parse().ok().filter(|score: &f64| !score.is_nan())
+        }
+    }
 }
 
 fn is_before(a: Value<'_>, b: Value<'_>) -> bool {
@@ -517,7 +540,9 @@ fn check_pairs(pack: &Listpack) -> Result<(), RdbError> {
     check_unique(pack.pairs().map(|(name, _)| name))
 }
 
-fn check_unique<'v>(mut values: impl Iterator<Item = Value<'v>> + Clone) -> Result<(), RdbError> {
+pub(super) fn check_unique<'v>(
+    mut values: impl Iterator<Item = Value<'v>> + Clone,
+) -> Result<(), RdbError> {
     let mut digits = itoa::Buffer::new();
     let mut hashes: SmallVec<[u64; 128]> =
         values.clone().map(|value| hash_bytes(value.bytes(&mut digits))).collect();

@@ -16,7 +16,7 @@ use crate::object::{Entry, Obj, Usage, ValueRef};
 const COMPRESS_BYTES_MIN: usize = 21;
 /// The encoding byte of an LZF string, and the maximum size of its header: that byte and two
 /// lengths.
-const ENCODING_LZF: u8 = 0xC3;
+pub(super) const ENCODING_LZF: u8 = 0xC3;
 const LZF_HEADER_BYTES_MAX: usize = 1 + 2 * 9;
 /// A longer string cannot be a 32-bit integer.
 const INTEGER_DIGITS_MAX: usize = 11;
@@ -350,10 +350,15 @@ impl Encoder {
     /// Writes a string without trying the integer encoding. Compresses it if enabled.
     pub(super) fn raw_string(&self, out: &mut Vec<u8>, bytes: &[u8]) {
         if !(self.compress && bytes.len() >= COMPRESS_BYTES_MIN && write_compressed(out, bytes)) {
-            write_length(out, bytes.len() as u64);
-            out.extend_from_slice(bytes);
+            write_bytes(out, bytes);
         }
     }
+}
+
+/// Writes a string as it is.
+pub(super) fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    write_length(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
 }
 
 /// Writes the expiry time of an element as 1 plus its distance from the earliest one, or 0 for

@@ -13,6 +13,8 @@ pub enum RdbError {
     // External tools match on the text before the version.
     #[error("Can't handle RDB format version {0}")]
     Version(String),
+    #[error("the snapshot has rdb-format native; run 'tsubame convert-rdb' on it first")]
+    Native,
     #[error("unknown type {0}")]
     UnknownType(u8),
     /// The same in a file, where the name of the key follows the type.

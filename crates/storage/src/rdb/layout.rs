@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 
 use super::code::{Dialect, RdbType, item, op};
+use super::encoder::ENCODING_LZF;
 use super::reader::{EncodedString, ReadError, Reader};
 use super::template::{self, NAMES_IN_LISTPACK, NAMES_IN_STRINGS};
 
@@ -14,6 +15,8 @@ use super::template::{self, NAMES_IN_LISTPACK, NAMES_IN_STRINGS};
 #[derive(Debug)]
 pub(super) enum Part {
     String,
+    /// A string that need not be buffered as a whole.
+    LongString,
     Length,
     Bytes(u64),
     ScoreText,
@@ -38,8 +41,8 @@ pub(super) enum Part {
 }
 
 use Part::{
-    Array, ArrayCursor, ArrayElement, Bytes, FieldNames, Length, ModuleItems, Repeated, ScoreText,
-    String, Template, TemplateValues,
+    Array, ArrayCursor, ArrayElement, Bytes, FieldNames, Length, LongString, ModuleItems, Repeated,
+    ScoreText, String, Template, TemplateValues,
 };
 
 /// The layout of a stream: nodes, length and last ID. Version 2 adds the first ID, the maximum
@@ -88,6 +91,7 @@ pub(super) fn opcode_layout(code: u8, dialect: Dialect) -> Option<&'static [Part
         op::RAM_LRU | op::SLOT_NUMBER if dialect == Dialect::Redis => &[Length],
         op::HASH_TEMPLATE if dialect == Dialect::Redis => &[Template],
         op::KEY_METADATA if dialect == Dialect::Redis => &[Repeated(&[Bytes(4), ModuleItems])],
+        op::BLOCK if dialect == Dialect::Native => &[Length, Bytes(8), String],
         op::SLOT_IMPORT => &[String, Repeated(&[Length, Length])],
         op::FUNCTION => &[String],
         op::MODULE_AUX => &[Length, Length, Length, ModuleItems],
@@ -98,8 +102,8 @@ pub(super) fn opcode_layout(code: u8, dialect: Dialect) -> Option<&'static [Part
 /// Returns the layout of a value, or `None` if only a module can parse it.
 pub(super) fn value_layout(kind: RdbType) -> Option<&'static [Part]> {
     Some(match kind {
-        RdbType::String
-        | RdbType::HashZipmap
+        RdbType::String => &[LongString],
+        RdbType::HashZipmap
         | RdbType::ListZiplist
         | RdbType::SetIntset
         | RdbType::ZsetZiplist
@@ -116,7 +120,7 @@ pub(super) fn value_layout(kind: RdbType) -> Option<&'static [Part]> {
         RdbType::SetTtls => &[Bytes(8), Repeated(&[Length, String])],
         RdbType::Bitmap => &[Length, String],
         RdbType::List | RdbType::Set | RdbType::ListQuicklist => &[Repeated(&[String])],
-        RdbType::ListQuicklist2 => &[Repeated(&[Length, String])],
+        RdbType::ListQuicklist2 | RdbType::NativeList => &[Repeated(&[Length, String])],
         RdbType::ZsetText => &[Repeated(&[String, ScoreText])],
         RdbType::Zset => &[Repeated(&[String, Bytes(8)])],
         RdbType::Hash => &[Repeated(&[String, String])],
@@ -127,7 +131,7 @@ pub(super) fn value_layout(kind: RdbType) -> Option<&'static [Part]> {
         RdbType::Stream2 => STREAM_2,
         RdbType::Stream3 => STREAM_3,
         RdbType::Stream4 => STREAM_4,
-        RdbType::Stream5 => STREAM_5,
+        RdbType::Stream5 | RdbType::NativeStream => STREAM_5,
         RdbType::Module => &[Length, ModuleItems],
         RdbType::Array => &[Array],
         RdbType::ModulePreGa => return None,
@@ -158,11 +162,8 @@ impl ElementLayout {
     }
 }
 
-/// A longer string of a module is skipped in steps of this size, so it need not be buffered.
+/// A [`LongString`] is skipped in steps of this size, so it need not be buffered.
 const STEP_BYTES: u64 = 4096;
-
-/// The first byte of a string that is compressed with LZF.
-const COMPRESSED_STRING: u8 = 0xC3;
 
 /// A sequence of parts with `remaining` repetitions left, including the current one.
 #[derive(Debug)]
@@ -216,6 +217,14 @@ impl Scanner {
             };
             match part {
                 String => string = Some(ahead.encoded_string()?),
+                LongString => {
+                    let (len, decompressed_len) = skip_string_header(&mut ahead)?;
+                    ahead.take(len % STEP_BYTES)?;
+                    self.decompressed_bytes =
+                        self.decompressed_bytes.saturating_add(decompressed_len);
+                    let (parts, remaining) = (&[Bytes(STEP_BYTES)], len / STEP_BYTES);
+                    inner = (remaining > 0).then_some(Frame { parts, next: 0, remaining });
+                }
                 Length => _ = ahead.length()?,
                 Bytes(len) => _ = ahead.take(*len)?,
                 ScoreText => match ahead.byte()? {
@@ -261,12 +270,7 @@ impl Scanner {
                     _ => return Err(ReadError::Malformed("invalid element of an array")),
                 },
                 ModuleItems if ahead.length()? == item::STRING.into() => {
-                    let (len, decompressed_len) = skip_string_header(&mut ahead)?;
-                    ahead.take(len % STEP_BYTES)?;
-                    self.decompressed_bytes =
-                        self.decompressed_bytes.saturating_add(decompressed_len);
-                    let (parts, remaining) = (&[Bytes(STEP_BYTES)], len / STEP_BYTES);
-                    inner = (remaining > 0).then_some(Frame { parts, next: 0, remaining });
+                    inner = Some(Frame { parts: &[LongString], next: 0, remaining: 1 });
                     is_done = false;
                 }
                 ModuleItems => {
@@ -286,9 +290,9 @@ impl Scanner {
 }
 
 /// Returns the number of bytes that remain of the string, and their decompressed size or 0.
-fn skip_string_header(reader: &mut Reader<'_>) -> Result<(u64, u64), ReadError> {
+pub(super) fn skip_string_header(reader: &mut Reader<'_>) -> Result<(u64, u64), ReadError> {
     match { *reader }.byte()? {
-        COMPRESSED_STRING => reader.byte().and_then(|_| Ok((reader.length()?, reader.length()?))),
+        ENCODING_LZF => reader.byte().and_then(|_| Ok((reader.length()?, reader.length()?))),
         // An integer.
         0xC0.. => reader.encoded_string().map(|_| (0, 0)),
         _ => Ok((reader.length()?, 0)),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tsubame_blocklog::{Location, RestoredBlocks};
 use tsubame_types::list::{List, ListLoader, NodeLimit};
 use tsubame_types::node_tiering::{NodeRecord, TieredNodes};
-use tsubame_types::stream::Stream;
+use tsubame_types::stream::{LoadedPrefixes, Stream};
 
 use super::code::{Dialect, Format, RdbType};
 use super::decode::decode_list_node;
@@ -36,18 +36,18 @@ const IN_ARCHIVE: u64 = 2;
 
 /// A value that lacks its last nodes.
 pub(super) enum LongValue {
-    List(ListLoader, NodeLimit),
-    Stream(Box<Stream>, RdbType),
+    List(ListLoader, RdbType, NodeLimit),
+    Stream(Box<Stream>, RdbType, LoadedPrefixes),
     /// Only a checkpoint has this form.
     Extension(Box<dyn Extension>),
 }
 
 impl LongValue {
-    /// `kind` is `ListQuicklist2` or a type of stream.
+    /// `kind` [has nodes](RdbType::has_nodes).
     pub(super) fn new(kind: RdbType, limit: NodeLimit) -> Self {
-        match kind {
-            RdbType::ListQuicklist2 => Self::List(List::loader(limit), limit),
-            _ => Self::Stream(Box::default(), kind),
+        match kind.standard() {
+            RdbType::ListQuicklist2 => Self::List(List::loader(limit), kind, limit),
+            _ => Self::Stream(Box::default(), kind, LoadedPrefixes::default()),
         }
     }
 
@@ -55,16 +55,19 @@ impl LongValue {
     /// compression.
     pub(super) fn decode_node(&mut self, reader: &mut Reader<'_>) -> Result<usize, RdbError> {
         match self {
-            Self::List(list, _) => decode_list_node(reader, list),
-            Self::Stream(stream, _) => stream::decode_node(reader, stream),
+            Self::List(list, kind, _) => decode_list_node(*kind, reader, list),
+            Self::Stream(stream, RdbType::NativeStream, prefixes) => {
+                stream::decode_native_node(reader, stream, prefixes)
+            }
+            Self::Stream(stream, ..) => stream::decode_node(reader, stream),
             Self::Extension(_) => unreachable!("a module value has no nodes in the RDB format"),
         }
     }
 
     pub(super) fn nodes(&mut self) -> &mut dyn TieredNodes {
         match self {
-            Self::List(list, _) => list.tiered_nodes_mut(),
-            Self::Stream(stream, _) => &mut stream.entries,
+            Self::List(list, ..) => list.tiered_nodes_mut(),
+            Self::Stream(stream, ..) => &mut stream.entries,
             Self::Extension(value) => value.tiered_nodes_mut().expect("the type has nodes"),
         }
     }
@@ -72,10 +75,10 @@ impl LongValue {
     /// Decodes what follows the nodes.
     pub(super) fn finish(self, reader: &mut Reader<'_>) -> Result<Obj, RdbError> {
         Ok(match self {
-            Self::List(list, limit) => Obj::List(list.finish(limit)),
+            Self::List(list, _, limit) => Obj::List(list.finish(limit)),
             Self::Extension(value) => Obj::Extension(value),
-            Self::Stream(mut stream, kind) => {
-                stream::decode_after_nodes(kind, reader, &mut stream)?;
+            Self::Stream(mut stream, kind, _) => {
+                stream::decode_after_nodes(kind.standard(), reader, &mut stream)?;
                 Obj::Stream(stream)
             }
         })

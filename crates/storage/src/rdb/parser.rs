@@ -17,6 +17,7 @@ use super::compressed::{self, Source};
 use super::decode::{self, Decoded};
 use super::error::RdbError;
 use super::layout::{ElementLayout, Part, Scanner, are_items_empty, opcode_layout, value_layout};
+use super::native::{self, KeyBlock};
 use super::reader::{ReadError, Reader};
 use super::template::Templates;
 use crate::checksum::Checksum;
@@ -67,6 +68,8 @@ pub enum Item {
         ranges: Vec<(u64, u64)>,
     },
     Key(Record),
+    /// Keys of a native snapshot. See [`Parser::accepting_native`].
+    Block(KeyBlock),
     /// The source code of a function library.
     Function(Vec<u8>),
     /// Module data that belongs to no key. Redis and Valkey reject the file if they lack the
@@ -115,6 +118,11 @@ impl Record {
 
     pub fn is_module(&self) -> bool {
         self.kind == RdbType::Module
+    }
+
+    /// Returns `true` if [`Parser::decode_string`] can decode the value.
+    pub fn is_string(&self) -> bool {
+        self.kind == RdbType::String
     }
 
     /// Returns `true` if [`Parser::decode_nodes`] can decode the value.
@@ -190,6 +198,8 @@ pub struct Parser<R: Read> {
     position: u64,
     checksum: Option<Checksum>,
     accept_newer: bool,
+    accept_native: bool,
+    splits_strings: bool,
     /// Selects the types whose values can be returned in chunks.
     splits: Option<fn(RdbType) -> bool>,
     /// `scanner` is in a value of such a type.
@@ -215,6 +225,8 @@ impl<R: Read> Parser<R> {
             position: 0,
             checksum: Some(Checksum::new()),
             accept_newer: false,
+            accept_native: false,
+            splits_strings: false,
             splits: None,
             may_split_item: false,
             has_chunks: false,
@@ -237,6 +249,18 @@ impl<R: Read> Parser<R> {
     /// (`rdb-version-check relaxed`).
     pub fn accepting_newer(mut self) -> Self {
         self.accept_newer = true;
+        self
+    }
+
+    /// Accepts a native snapshot. Its header enables checksum verification.
+    pub fn accepting_native(mut self) -> Self {
+        self.accept_native = true;
+        self
+    }
+
+    /// Keeps a long string from being buffered as a whole. See [`Parser::is_split`].
+    pub fn splitting_strings(mut self) -> Self {
+        self.splits_strings = true;
         self
     }
 
@@ -313,6 +337,10 @@ impl<R: Read> Parser<R> {
         }
         let magic = self.buffer.split_to(MAGIC_BYTES);
         let header = parse_magic(&magic, self.accept_newer)?;
+        if header.1 == Dialect::Native {
+            self.accept_native.then_some(()).ok_or(RdbError::Native)?;
+            self.checksum = Some(Checksum::new());
+        }
         if let Some(checksum) = &mut self.checksum {
             checksum.update(&magic);
         }
@@ -442,9 +470,10 @@ impl<R: Read> Parser<R> {
                 Ok(code) if !self.has_reached_eof => code,
                 _ => break Ok(()),
             };
-            self.may_split_item = self.splits.is_some_and(|splits| {
-                RdbType::in_file(code, (version, dialect)).is_some_and(splits)
-            });
+            self.may_split_item = self.splits_strings && code == RdbType::String.code()
+                || self.splits.is_some_and(|splits| {
+                    RdbType::in_file(code, (version, dialect)).is_some_and(splits)
+                });
             self.ends_item = !is_prefix(code, dialect);
             self.has_reached_eof = code == op::EOF;
             if let Err(error) = start_item(&mut self.scanner, code, version, dialect) {
@@ -454,8 +483,11 @@ impl<R: Read> Parser<R> {
         self.scanned = reader.position - end;
         self.items = self.buffer.split_to(end).freeze();
         // The last item includes the checksum, which is not part of the checksummed data.
-        let footer =
-            if self.is_fully_scanned() && has_checksum(version) { CHECKSUM_BYTES } else { 0 };
+        let footer = if self.is_fully_scanned() && has_checksum(version, dialect) {
+            CHECKSUM_BYTES
+        } else {
+            0
+        };
         if let Some(checksum) = &mut self.checksum {
             checksum.update(&self.items[..end.saturating_sub(footer)]);
         }
@@ -488,22 +520,28 @@ impl<R: Read> Parser<R> {
 
 /// Parses the magic string into a version and dialect.
 fn parse_magic(magic: &[u8], accept_newer: bool) -> Result<(u16, Dialect), RdbError> {
-    let (digits, dialect) = match magic.strip_prefix(b"VALKEY") {
-        Some(digits) => (digits, Dialect::Valkey),
-        None => (magic.strip_prefix(b"REDIS").ok_or(RdbError::Magic)?, Dialect::Redis),
-    };
+    let (digits, dialect) = split_magic(magic).ok_or(RdbError::Magic)?;
     let digits = std::str::from_utf8(digits).map_err(|_| RdbError::Magic)?;
     let version: u16 = digits.parse().map_err(|_| RdbError::Magic)?;
     // Valkey leaves the versions below 80 to Redis.
     let first = if dialect == Dialect::Valkey { 80 } else { 1 };
-    if version < first || !(accept_newer || dialect.knows(version)) {
+    if version < first || !(accept_newer && dialect != Dialect::Native || dialect.knows(version)) {
         return Err(RdbError::Version(String::from_utf8_lossy(magic).into_owned()));
     }
     Ok((version, dialect))
 }
 
-fn has_checksum(version: u16) -> bool {
-    version >= 5
+/// Returns what follows the name in a magic string, and the dialect of that name.
+pub(crate) fn split_magic(magic: &[u8]) -> Option<(&[u8], Dialect)> {
+    let names =
+        [("REDIS", Dialect::Redis), ("VALKEY", Dialect::Valkey), (native::NAME, Dialect::Native)];
+    names
+        .into_iter()
+        .find_map(|(name, dialect)| Some((magic.strip_prefix(name.as_bytes())?, dialect)))
+}
+
+fn has_checksum(version: u16, dialect: Dialect) -> bool {
+    version >= 5 || dialect == Dialect::Native
 }
 
 /// Returns `true` if the opcode is metadata for the following key, such as its expiry time.
@@ -521,7 +559,7 @@ fn start_item(
     dialect: Dialect,
 ) -> Result<(), RdbError> {
     if code == op::EOF {
-        scanner.push(if has_checksum(version) {
+        scanner.push(if has_checksum(version, dialect) {
             &[Part::Bytes(CHECKSUM_BYTES as u64)]
         } else {
             &[]
@@ -575,6 +613,14 @@ fn parse_item(
                     let _class = reader.take(4)?;
                     has_module_data |= !are_items_empty(&mut reader)?;
                 }
+            }
+            op::BLOCK => {
+                return Ok(Some(Item::Block(KeyBlock::parse(&bytes, reader, checksum.is_some())?)));
+            }
+            op::EOF if header.1 == Dialect::Native && bytes.ends_with(&[0; CHECKSUM_BYTES]) => {
+                let computed = checksum.map_or(0, Checksum::value);
+                let error = RdbError::Checksum { stored: 0, computed };
+                return if computed == 0 { Ok(Some(Item::End)) } else { Err(error) };
             }
             op::HASH_TEMPLATE => return Ok(templates.add(&mut reader).map(|()| None)?),
             _ => match RdbType::in_file(code, header) {

@@ -3,13 +3,15 @@
 
 use tsubame_types::list::NodeRef;
 use tsubame_types::listpack::Value;
-use tsubame_types::snapshot::SnapshotPart;
+use tsubame_types::snapshot::{CompressedNode, SnapshotPart};
 
-use super::code::{RdbType, item};
+use super::code::{NODE_COMPRESSED, NODE_PACKED, NODE_PLAIN, RdbType, item};
 use super::encoder::{
-    Encoder, REDIS_FIELD_EXPIRY_MAX, Unsupported, write_length, write_relative_expiry,
+    ENCODING_LZF, Encoder, REDIS_FIELD_EXPIRY_MAX, Unsupported, write_bytes, write_length,
+    write_relative_expiry,
 };
 use super::module::{extension_type, write_module_id};
+use super::stream::raw_id;
 use crate::object::value::ModuleItem;
 use crate::object::{Entry, Obj, Usage};
 
@@ -27,22 +29,35 @@ pub struct PartEncoder {
 }
 
 impl PartEncoder {
-    /// Writes the key and the header of its value. Returns `None` for a string.
+    /// Writes the key and the header of its value, which must be an object. Only a native snapshot
+    /// can have `compressed_nodes`.
     pub fn start(
         encoder: Encoder,
         out: &mut Vec<u8>,
-        entry: &Entry,
-        usage: Option<Usage>,
-    ) -> Result<Option<Self>, Unsupported> {
-        let Some(obj) = entry.obj() else { return Ok(None) };
-        Self::start_value(encoder, out, obj, |out, kind| {
+        (entry, usage): (&Entry, Option<Usage>),
+        compressed_nodes: bool,
+    ) -> Result<Self, Unsupported> {
+        let obj = entry.obj().expect("a large value is an object");
+        let native = match obj {
+            Obj::List(_) if compressed_nodes => Some(RdbType::NativeList),
+            Obj::Stream(_) if compressed_nodes => Some(RdbType::NativeStream),
+            _ => None,
+        };
+        let write_type = |out: &mut Vec<u8>, kind: RdbType| {
             encoder.key_metadata(out, entry, usage);
-            out.push(kind.code());
+            out.push(native.unwrap_or(kind).code());
             encoder.string(out, entry.key_bytes());
+        };
+        Ok(match Self::start_value(encoder, out, obj, write_type)? {
+            Some(this) => Self { kind: native.map_or(this.kind, RdbType::standard), ..this },
+            None => {
+                write_type(out, RdbType::String);
+                Self { encoder, kind: RdbType::String, min_expiry_ms: 0, has_producers: false }
+            }
         })
     }
 
-    /// Like [`PartEncoder::start`]. `write_type` writes what precedes the value.
+    /// Writes the header of a value, or returns `None` for a string. `write_type` writes what precedes the value.
     pub(super) fn start_value(
         encoder: Encoder,
         out: &mut Vec<u8>,
@@ -115,6 +130,30 @@ impl PartEncoder {
             SnapshotPart::StreamNode(first, node) => {
                 return self.encoder.stream_node(out, first, node);
             }
+            SnapshotPart::CompressedNode(CompressedNode::List { is_plain, payload }) => {
+                out.push(NODE_COMPRESSED | if is_plain { NODE_PLAIN } else { NODE_PACKED });
+                write_bytes(out, payload);
+            }
+            SnapshotPart::CompressedNode(CompressedNode::Stream {
+                first,
+                prefix,
+                new_prefix,
+                payload,
+            }) => {
+                self.encoder.raw_string(
+                    out,
+                    &[&raw_id(first)[..], &prefix.to_le_bytes(), new_prefix].concat(),
+                );
+                write_bytes(out, payload);
+            }
+            SnapshotPart::StringHeader { len, lzf_len } => {
+                if let Some(lzf_len) = lzf_len {
+                    out.push(ENCODING_LZF);
+                    write_length(out, lzf_len as u64);
+                }
+                write_length(out, len as u64);
+            }
+            SnapshotPart::StringPiece(piece) => out.extend_from_slice(piece),
             SnapshotPart::ColdNode(_) => unreachable!("the sink reads a cold node first"),
             SnapshotPart::Stream(part) => self.encoder.stream_part(out, self.kind, part),
             SnapshotPart::Module(item @ ModuleItem::Bytes(bytes)) => {
@@ -228,9 +267,8 @@ mod tests {
             let mut expected = Vec::new();
             encoder.entry(&mut expected, &entry, None).expect("every format supports streams");
             let mut header = Vec::new();
-            let parts = PartEncoder::start(encoder, &mut header, &entry, None);
-            let parts =
-                parts.expect("every format supports streams").expect("the value is not a string");
+            let parts = PartEncoder::start(encoder, &mut header, (&entry, None), false);
+            let parts = parts.expect("every format supports streams");
             let written = Arc::new(RecordingSink(parts, Mutex::new(header)));
             let Some(Obj::Stream(stream)) = entry.obj_mut() else { panic!("expected a stream") };
             stream.start_snapshot(written.clone());

@@ -71,6 +71,10 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
+    pub(super) fn is_at_end(&self) -> bool {
+        self.position == self.bytes.len()
+    }
+
     /// Caps a declared element count at the number of remaining bytes, since each element needs at
     /// least one.
     pub(super) fn capacity_for(&self, elements: u64) -> usize {

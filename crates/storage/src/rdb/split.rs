@@ -1,18 +1,18 @@
 //! Reads a large value from a [`Parser`] without holding all of its serialized form.
 
 use std::io::Read;
-use std::iter::from_fn;
+use std::iter::{from_fn, successors};
 
 use bytes::{Bytes, BytesMut};
-use tsubame_types::Limits;
 use tsubame_types::node_tiering::TieredNodes;
 use tsubame_types::stream::{Stream, StreamMetadata};
+use tsubame_types::{Limits, lzf};
 
 use super::code::RdbType;
 use super::decode::{self, Decoded};
-use super::encoder::write_length;
+use super::encoder::{ENCODING_LZF, write_length};
 use super::error::RdbError;
-use super::layout::{ElementLayout, Part, Scanner};
+use super::layout::{ElementLayout, Part, Scanner, skip_string_header};
 use super::long_value::LongValue;
 use super::parser::{Parser, Record};
 use super::pieces::OnNode;
@@ -220,6 +220,39 @@ impl<R: Read> Parser<R> {
         Ok(Some(decode::finish_object(&record.key()?, obj, record.expires_at_ms)))
     }
 
+    /// Decodes the last record, which [is a string](Record::is_string), as its chunks arrive.
+    pub fn decode_string(&mut self, record: &Record) -> Result<Decoded, RdbError> {
+        const CORRUPT: RdbError = RdbError::Malformed("corrupt LZF string");
+        let mut input = record.value()?.to_vec();
+        if input.is_empty() {
+            input.extend_from_slice(&self.next_chunk()?.ok_or(RdbError::Truncated)?);
+        }
+        let (key, mut reader) = (record.key()?, Reader::new(&input));
+        if !self.has_chunks() {
+            let entry = decode::decode_string(&key, reader.encoded_string()?, record.expires_at_ms);
+            return entry.map(Decoded::Entry);
+        }
+        let is_compressed = input[0] == ENCODING_LZF;
+        let (stored_len, original_len) = skip_string_header(&mut reader)?;
+        let len = if is_compressed { original_len } else { stored_len } as usize;
+        input.drain(..reader.position);
+        let mut text = Vec::new();
+        loop {
+            let expansion = if is_compressed { lzf::EXPANSION_MAX as usize } else { 1 };
+            reserve_towards(&mut text, input.len() * expansion, len);
+            if is_compressed {
+                let rest = lzf::decompress_piece(&input, &mut text, len).ok_or(CORRUPT)?.len();
+                input.drain(..input.len() - rest);
+            } else {
+                text.append(&mut input);
+            }
+            let Some(chunk) = self.next_chunk()? else { break };
+            input.extend_from_slice(&chunk);
+        }
+        (input.is_empty() && text.len() == len).then_some(()).ok_or(CORRUPT)?;
+        Ok(Decoded::Entry(decode::string_entry(&key, text.into(), record.expires_at_ms)))
+    }
+
     /// Decodes the module value of the last record, which has at most `bytes_max` bytes.
     pub fn decode_module(
         &mut self,
@@ -259,4 +292,12 @@ impl<R: Read> Parser<R> {
         }
         Ok(digest.unwrap_or_default())
     }
+}
+
+/// Makes room for `more` bytes in a string whose declared length is `len`. The capacity grows by a
+/// factor of 16 and ends at exactly `len`, so little is copied, and the declaration is not trusted.
+fn reserve_towards(text: &mut Vec<u8>, more: usize, len: usize) {
+    let needed = len.min(text.len() + more).max(1);
+    let capacities = successors(Some(len), |it| Some(it / 16).filter(|it| *it >= needed));
+    text.reserve_exact(capacities.last().unwrap_or(len).saturating_sub(text.len()));
 }

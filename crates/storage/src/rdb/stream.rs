@@ -21,8 +21,8 @@
 use std::collections::BTreeMap;
 
 use tsubame_types::stream::{
-    Entries, Group, IdmpLimits, PendingEntry, Producers, Stream, StreamId, StreamMetadata,
-    StreamPart, UNOWNED,
+    Entries, Group, IdmpLimits, LoadedPrefixes, PendingEntry, Producers, Stream, StreamId,
+    StreamMetadata, StreamPart, UNOWNED,
 };
 
 use super::code::{Format, RdbType};
@@ -47,7 +47,7 @@ fn write_id(out: &mut Vec<u8>, id: StreamId) {
     write_length(out, id.seq);
 }
 
-fn raw_id(id: StreamId) -> [u8; 16] {
+pub(super) fn raw_id(id: StreamId) -> [u8; 16] {
     id.to_bits().to_be_bytes()
 }
 
@@ -67,6 +67,23 @@ pub(super) fn decode_node(reader: &mut Reader<'_>, stream: &mut Stream) -> Resul
     let node = reader.string()?;
     let is_valid = stream.entries.push_node(first, &node);
     if is_valid { Ok(node.len()) } else { Err(RdbError::Malformed("corrupt stream node")) }
+}
+
+/// Like [`decode_node`]. If the ID is followed by the number of a prefix, the node is compressed.
+pub(super) fn decode_native_node(
+    reader: &mut Reader<'_>,
+    stream: &mut Stream,
+    prefixes: &mut LoadedPrefixes,
+) -> Result<usize, RdbError> {
+    let (mut ahead, corrupt) = (*reader, RdbError::Malformed("corrupt stream node"));
+    let head = ahead.string()?;
+    let first = read_raw_id(&mut Reader::new(&head))?;
+    let Some((prefix, new_prefix)) = head[size_of::<u128>()..].split_first_chunk() else {
+        return decode_node(reader, stream);
+    };
+    *reader = ahead;
+    let prefix = (u32::from_le_bytes(*prefix), new_prefix);
+    stream.entries.push_compressed(first, prefix, &reader.string()?, prefixes).ok_or(corrupt)
 }
 
 /// Decodes the metadata, the groups and the producers of a stream that has all its nodes.

@@ -306,12 +306,15 @@ impl<'a> Reader<'a> {
                     return Err("it continues after the snapshot, as an AOF does".into());
                 }
                 Item::End => return Ok(None),
+                Item::Block(_) => return Err(RdbError::Native.into()),
                 // See `RdbFile::feed_messages`.
                 Item::Extension(RdbExtension::Feed, _) => {}
                 Item::Extension(
                     RdbExtension::SearchGraph
                     | RdbExtension::LostSlots
                     | RdbExtension::CompressedMemory
+                    | RdbExtension::Dictionary
+                    | RdbExtension::Template
                     | RdbExtension::Stubs,
                     _,
                 )

@@ -13,13 +13,15 @@
 //! shrinking list converts back only at half the limit, so that a list near the limit does not
 //! convert with every command. This module does not depend on keys, clients or RESP.
 
+use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use tsubame_base::sys::defrag::{Cursor, Defrag};
 
+use super::codec;
 use super::listpack::{Listpack, Needle, Value};
-use super::node_compression::CompressibleNodes;
+use super::node_compression::{CompressibleNodes, END_DEPTH, NODE_BYTES_MAX};
 use super::node_tiering::{NodeError, NodeLoader, TieredNodes};
 pub use super::quicklist::{NodeCopies, NodeLimit, NodeRef, set_packed_threshold};
 use super::quicklist::{Quicklist, SearchStep};
@@ -99,7 +101,7 @@ impl List {
 
     /// Returns a loader that builds a list from RDB nodes and then chooses the encoding.
     pub fn loader(limit: NodeLimit) -> ListLoader {
-        ListLoader { nodes: Quicklist::new(limit) }
+        ListLoader { nodes: Quicklist::new(limit), payloads: VecDeque::new() }
     }
 
     pub fn len(&self) -> usize {
@@ -683,15 +685,43 @@ impl IncrementalSnapshot for List {
 /// Collects the nodes of a list that is being loaded.
 pub struct ListLoader {
     nodes: Quicklist,
+    /// The compressed forms of the last nodes, by index. They are used when enough nodes follow.
+    payloads: VecDeque<(usize, Vec<u8>)>,
 }
 
 impl ListLoader {
     pub fn append_listpack(&mut self, entries: Listpack) {
         self.nodes.append_listpack(entries);
+        self.use_payloads();
     }
 
     pub fn append_plain(&mut self, value: &[u8]) {
         self.nodes.append_plain(value);
+        self.use_payloads();
+    }
+
+    /// Validates and appends a [`CompressedNode::List`](crate::snapshot::CompressedNode). Returns its
+    /// size without compression, or `None` if it is corrupt.
+    pub fn append_compressed(&mut self, is_plain: bool, payload: &[u8]) -> Option<usize> {
+        let bytes =
+            codec::try_decompress(payload, &[], NODE_BYTES_MAX).filter(|it| !it.is_empty())?;
+        let index = self.nodes.node_count();
+        if is_plain {
+            self.append_plain(&bytes);
+        } else {
+            let is_unchanged = |it: &Listpack| !it.is_empty() && it.bytes() == bytes.len();
+            self.append_listpack(Listpack::from_bytes(&bytes).ok().filter(is_unchanged)?);
+        }
+        self.payloads.push_back((index, payload.to_vec()));
+        Some(bytes.len())
+    }
+
+    fn use_payloads(&mut self) {
+        let count = self.nodes.node_count();
+        let due = self.payloads.partition_point(|(index, _)| index + END_DEPTH < count);
+        for (index, payload) in self.payloads.drain(..due) {
+            self.nodes.try_node_with(index, |_| Some(payload));
+        }
     }
 
     pub fn tiered_nodes_mut(&mut self) -> &mut dyn TieredNodes {

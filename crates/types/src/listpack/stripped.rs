@@ -19,6 +19,11 @@ pub enum Positions {
 pub struct Stripped<'a>(pub &'a [u8]);
 
 impl Stripped<'_> {
+    /// Returns the number of entries, or `None` if the input is invalid. Never panics.
+    pub fn validate(&self) -> Option<usize> {
+        super::count_untrusted(self.0, false)
+    }
+
     /// Returns these entries, followed by `value` and the entries of `rest`.
     pub fn join(&self, value: &[u8], rest: &Stripped<'_>) -> Vec<u8> {
         let (entry, at) = (Encoded::new(value), self.0.len());

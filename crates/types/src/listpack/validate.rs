@@ -29,17 +29,7 @@ pub(super) fn validate(bytes: &[u8]) -> Result<Option<Listpack>, ListpackError> 
     let (mut pos, mut count) = (HEADER, 0usize);
     let mut rewritten: Option<Builder> = None;
     while pos < end {
-        let head_len = match bytes[pos] {
-            0..=0xDF => 1,
-            0xE0..=0xEF => 2,
-            0xF0 => 5,
-            0xF1..=0xF4 => 1,
-            _ => return fail(pos),
-        };
-        if pos + head_len > end {
-            return fail(pos);
-        }
-        let len = entry_len(bytes, pos);
+        let Some(len) = checked_entry_len(&bytes[pos..end]) else { return fail(pos) };
         let has_backlen = |size| {
             len + size <= end - pos
                 && bytes[pos + len..pos + len + size] == backlen_of_size(len, size)[..size]
@@ -65,6 +55,34 @@ pub(super) fn validate(bytes: &[u8]) -> Result<Option<Listpack>, ListpackError> 
         return fail(0);
     }
     Ok(rewritten.map(Builder::finish))
+}
+
+/// Counts untrusted entries that have no header and no terminator. Returns `None` if one is invalid.
+pub(crate) fn count_untrusted(mut entries: &[u8], has_backlens: bool) -> Option<usize> {
+    let mut count = 0;
+    while !entries.is_empty() {
+        let len = checked_entry_len(entries)?;
+        entries = entries.get(len..)?;
+        if has_backlens {
+            let size = backlen_size(len);
+            entries = entries.strip_prefix(&backlen_of_size(len, size)[..size])?;
+        }
+        count += 1;
+    }
+    Some(count)
+}
+
+/// Returns the declared length of the first entry without its backlen, if its encoding is valid.
+#[inline]
+fn checked_entry_len(entries: &[u8]) -> Option<usize> {
+    let head_len = match *entries.first()? {
+        head @ 0x80..=0xBF => return Some(1 + usize::from(head & 0x3F)),
+        0..=0xDF | 0xF1..=0xF4 => 1,
+        0xE0..=0xEF => 2,
+        0xF0 => 5,
+        _ => return None,
+    };
+    (head_len <= entries.len()).then(|| entry_len(entries, 0))
 }
 
 /// Converts a listpack to the backlen encoding of older servers (see [`validate`]). Returns `None` if no

@@ -19,7 +19,8 @@ use super::node::{Node, NodeRef, Plain};
 use super::{Quicklist, integers};
 use crate::codec;
 use crate::listpack::{Listpack, Value};
-use crate::node_compression::{END_DEPTH, NodeStats, ReadCount};
+use crate::node_compression::{END_DEPTH, NODE_BYTES_MAX, NodeStats, ReadCount};
+use crate::snapshot::CompressedNode;
 
 /// Smaller nodes are not compressed.
 const NODE_BYTES_MIN: usize = 48;
@@ -103,6 +104,15 @@ impl Node {
         matches!(node, Self::Compressed { .. })
     }
 
+    /// Returns the node for a snapshot, if it is compressed with [`codec`] and of the usual size.
+    pub(super) fn as_compressed(&self) -> Option<CompressedNode<'_>> {
+        let Self::Compressed { is_plain, data, .. } = self else { return None };
+        // This includes the flag for integers.
+        let (len, payload) = data.parts();
+        (len <= NODE_BYTES_MAX as u64)
+            .then_some(CompressedNode::List { is_plain: *is_plain, payload })
+    }
+
     /// Returns an uncompressed copy of a compressed node, and `None` for any other node.
     #[inline]
     pub(super) fn decompressed(&self) -> Option<Self> {
@@ -149,7 +159,7 @@ impl Node {
         self.compress_with(Compressed::new);
     }
 
-    pub(super) fn compress_with(&mut self, compress: fn(&[u8]) -> Option<Compressed>) {
+    pub(super) fn compress_with(&mut self, compress: impl FnOnce(&[u8]) -> Option<Compressed>) {
         let (bytes, is_plain) = match self {
             Self::Packed { entries, .. } => (entries.as_bytes(), false),
             Self::Plain(plain) => (plain.value(), true),

@@ -75,7 +75,7 @@ impl NodeLimit {
 
     /// Returns `true` if a list of this size can be a single listpack. `half` halves the limit, as
     /// hysteresis for a shrinking list.
-    pub(crate) fn fits(self, bytes: usize, count: usize, half: bool) -> bool {
+    pub fn fits(self, bytes: usize, count: usize, half: bool) -> bool {
         let (bytes_max, count_max) = self.bounds();
         let divisor = if half { 2 } else { 1 };
         bytes <= bytes_max / divisor && count <= count_max / divisor

@@ -93,6 +93,15 @@ impl Quicklist {
 
     /// Tries to compress a node if it is pending.
     pub(super) fn try_node(&mut self, index: usize) {
+        self.try_node_with(index, |bytes| node_compression::compress(bytes, &[]));
+    }
+
+    /// Like [`Quicklist::try_node`]. `compress` returns the payload for the bytes of the node.
+    pub(crate) fn try_node_with(
+        &mut self,
+        index: usize,
+        compress: impl FnOnce(&[u8]) -> Option<Vec<u8>>,
+    ) {
         if self.inner_nodes().contains(&index)
             && let Some(pending) = &mut self.pending
             && !std::mem::replace(&mut pending.is_tried[index], true)
@@ -101,8 +110,7 @@ impl Quicklist {
             let node = &mut self.nodes[index];
             node.compress_integers();
             node.compress_with(|bytes| {
-                let payload = node_compression::compress(bytes, &[])?;
-                Some(Compressed::from_payload(bytes.len(), &payload))
+                Some(Compressed::from_payload(bytes.len(), &compress(bytes)?))
             });
             self.has_compressed_nodes |= matches!(node, Node::Compressed { .. });
         }

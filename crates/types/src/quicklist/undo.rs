@@ -167,12 +167,16 @@ impl Quicklist {
         let Some(ListSnapshot { sink, nodes_snapshot }) = self.undo_log.snapshot_mut() else {
             return true;
         };
-        let mut write = |part: SnapshotPart<'_>| sink.write_part(part);
+        let keeps_compression = sink.encodings().compressed_nodes;
+        let write = |node: &Node| match node.as_compressed().filter(|_| keeps_compression) {
+            Some(node) => sink.write_part(SnapshotPart::CompressedNode(node)),
+            None => node.visit_part(0, &mut |part| sink.write_part(part)),
+        };
         (0..count).any(|_| {
             match nodes_snapshot.next(&self.nodes) {
-                Some(SnapshotNode::Live(node)) => node.visit_part(0, &mut write),
+                Some(SnapshotNode::Live(node)) => write(node),
                 Some(SnapshotNode::Saved(node)) => {
-                    node.visit_part(0, &mut write);
+                    write(&node);
                     sink.measure_retained(|| drop(node));
                 }
                 None => return true,

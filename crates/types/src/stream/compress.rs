@@ -6,6 +6,7 @@
 //! it in place, and makes it pending again.
 
 use std::cell::RefCell;
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -21,6 +22,7 @@ use crate::codec;
 use crate::node_compression::{
     self, CompressibleNodes, END_DEPTH, InteriorUse, NODE_BYTES_MAX, NodeStats, ReadCount,
 };
+use crate::snapshot::{CompressedNode as Part, SnapshotPart};
 
 /// The most nodes that one step passes without trying them.
 const STEP_NODES: usize = 256;
@@ -60,6 +62,14 @@ pub(super) struct CompressedNode {
     pub(super) listpack_bytes: u32,
 }
 
+/// The numbers of prefixes by their addresses, which the weak references keep from being reused.
+#[derive(Default)]
+pub(super) struct SentPrefixes(HashMap<usize, (u32, Weak<Vec<u8>>)>);
+
+/// The prefixes of a stream that is being loaded, in the order of their numbers.
+#[derive(Default)]
+pub struct LoadedPrefixes(Vec<Arc<Vec<u8>>>);
+
 /// The nodes that wait for compression. The first node and the last [`END_DEPTH`] never do.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Pending {
@@ -78,9 +88,18 @@ pub(super) struct Pending {
 impl CompressedNode {
     fn new(first: StreamId, node: &Node, prefix: Option<Arc<Vec<u8>>>) -> Option<Box<Self>> {
         let payload = node_compression::compress(node.as_bytes(), bytes_of(&prefix))?;
+        Some(Self::with_payload(first, node, &payload, prefix))
+    }
+
+    fn with_payload(
+        first: StreamId,
+        node: &Node,
+        payload: &[u8],
+        prefix: Option<Arc<Vec<u8>>>,
+    ) -> Box<Self> {
         let this = Self {
             // The copy has no spare capacity.
-            payload: payload[..].to_vec(),
+            payload: payload.to_vec(),
             prefix,
             serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
             reads: ReadCount::default(),
@@ -90,7 +109,21 @@ impl CompressedNode {
             listpack_bytes: node.listpack_bytes() as u32,
         };
         this.count(1);
-        Some(Box::new(this))
+        Box::new(this)
+    }
+
+    /// Returns the node for a snapshot that has already received `prefixes`.
+    pub(super) fn as_part(&self, first: StreamId, prefixes: &mut SentPrefixes) -> SnapshotPart<'_> {
+        let (mut new_prefix, count) = (&[][..], prefixes.0.len() as u32);
+        let prefix = self.prefix.as_ref().map_or(0, |prefix| {
+            let add = || {
+                new_prefix = prefix;
+                (count + 1, Arc::downgrade(prefix))
+            };
+            prefixes.0.entry(Arc::as_ptr(prefix).addr()).or_insert_with(add).0
+        });
+        let payload = &self.payload;
+        SnapshotPart::CompressedNode(Part::Stream { first, prefix, new_prefix, payload })
     }
 
     pub(super) fn decompress(&self) -> Node {
@@ -159,8 +192,37 @@ impl Entries {
         let count = if self.pending.is_none() { self.nodes.len() } else { 1 };
         let pending = self.pending.get_or_insert_default();
         for (first, slot) in self.nodes.iter().rev().skip(END_DEPTH).take(count) {
-            pending.add(*first, slot);
+            if !matches!(slot, NodeSlot::Compressed(_)) {
+                pending.add(*first, slot);
+            }
         }
+    }
+
+    /// Like [`Entries::push_node`], for the fields of a compressed part of a snapshot. Returns the
+    /// size of the node without compression, or `None` if it is corrupt or out of order.
+    pub fn push_compressed(
+        &mut self,
+        first: StreamId,
+        (prefix, new_prefix): (u32, &[u8]),
+        payload: &[u8],
+        LoadedPrefixes(prefixes): &mut LoadedPrefixes,
+    ) -> Option<usize> {
+        if !new_prefix.is_empty() {
+            prefixes.push(Arc::new(new_prefix.to_vec()));
+        }
+        let prefix = match prefix.checked_sub(1) {
+            Some(index) => Some(prefixes.get(index as usize)?.clone()),
+            None => None,
+        };
+        let bytes = codec::try_decompress(payload, bytes_of(&prefix), NODE_BYTES_MAX)?;
+        let node = Node::from_bytes(first, &bytes)?;
+        let slot = match node.as_bytes() == bytes {
+            true => {
+                NodeSlot::Compressed(CompressedNode::with_payload(first, &node, payload, prefix))
+            }
+            false => NodeSlot::Resident(node),
+        };
+        self.push_slot(first, slot).then_some(bytes.len())
     }
 
     /// Must be called when a compressed node is decompressed.

@@ -27,6 +27,7 @@ mod trim;
 
 use std::sync::Arc;
 
+pub use self::compress::LoadedPrefixes;
 pub(crate) use self::compress::release_node_cache;
 pub use self::entries::{Entries, StreamMetadata, StreamNodeLimits};
 pub use self::group::{Consumer, ConsumerId, Group, PendingEntry, UNOWNED};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Stream;
+use super::compress::SentPrefixes;
 use super::entries::{StreamMetadata, UndoRecord};
 use super::group::{Consumer, UNOWNED};
 use super::id::StreamId;
@@ -166,6 +167,8 @@ pub(super) struct NodesSnapshot {
     /// added after the snapshot point.
     saved: BTreeMap<StreamId, Option<NodeSlot>>,
     producers: Option<ProducersSnapshot>,
+    /// Set if the sink takes compressed nodes.
+    prefixes: Option<SentPrefixes>,
 }
 
 /// Ignores undo records, because a snapshot needs whole nodes. [`NodesSnapshot::save`] saves them
@@ -212,14 +215,19 @@ impl NodesSnapshot {
             let live = nodes.range(self.next..=self.last).next().map(|(first, _)| *first);
             let saved = self.saved.keys().next().copied();
             let Some(first) = live.into_iter().chain(saved).min() else { return true };
-            let mut write = |part: SnapshotPart<'_>| self.sink.write_part(part);
+            let mut write = |slot: &NodeSlot| match (slot, &mut self.prefixes) {
+                (NodeSlot::Compressed(node), Some(sent)) => {
+                    self.sink.write_part(node.as_part(first, sent));
+                }
+                _ => slot.visit_part(first, &mut |part| self.sink.write_part(part)),
+            };
             match self.saved.remove(&first) {
                 Some(None) => {}
                 Some(Some(slot)) => {
-                    slot.visit_part(first, &mut write);
+                    write(&slot);
                     self.sink.measure_retained(|| drop(slot));
                 }
-                None => nodes[&first].visit_part(first, &mut write),
+                None => write(&nodes[&first]),
             }
             let Some(next) = first.next() else { return true };
             self.next = next;
@@ -247,7 +255,9 @@ impl IncrementalSnapshot for Stream {
             .producers
             .clone()
             .map(|shared| ProducersSnapshot { producers: shared, cursor: None });
-        self.entries.undo_log.start_snapshot(NodesSnapshot { sink, next, last, saved, producers });
+        let prefixes = sink.encodings().compressed_nodes.then(SentPrefixes::default);
+        let snapshot = NodesSnapshot { sink, next, last, saved, producers, prefixes };
+        self.entries.undo_log.start_snapshot(snapshot);
     }
 
     fn snapshot_sink(&self) -> Option<&Arc<dyn SnapshotSink>> {

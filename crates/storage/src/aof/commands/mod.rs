@@ -87,8 +87,11 @@ pub fn rdb_to_commands(
                 RdbExtension::SearchGraph
                 | RdbExtension::LostSlots
                 | RdbExtension::CompressedMemory
+                | RdbExtension::Dictionary
+                | RdbExtension::Template
                 | RdbExtension::Stubs => {}
             },
+            Item::Block(_) => return Err(RdbError::Native.into()),
             Item::SlotImport { job, ranges } => write_import(&mut out, &job, &ranges),
             Item::Key(record) if parser.is_split(&record) => {
                 output.write_all(&take(&mut out))?;
@@ -350,6 +353,9 @@ impl PartWriter {
                 write_stream_metadata(out, key, placeholders.include_in(metadata));
             }
             SnapshotPart::ColdNode(_) => unreachable!("the sink reads cold nodes"),
+            SnapshotPart::CompressedNode(_)
+            | SnapshotPart::StringHeader { .. }
+            | SnapshotPart::StringPiece(_) => unreachable!("only RDB snapshots ask for these"),
             SnapshotPart::Stream(part) => stream.write(out, key, part),
             SnapshotPart::Module(item) => {
                 let extension = self.extension.get_or_insert_default();

@@ -203,8 +203,9 @@ impl Keyspace<'_> {
         if self.effects.undo.is_active() {
             self.effects.undo.save_swap(a, b);
         }
-        let now_ms = self.now_ms;
-        for shard in 0..self.store.shards.count() {
+        let (now_ms, mut shards) = (self.now_ms, self.occupied_shards(a));
+        shards.insert_all(&self.occupied_shards(b));
+        for shard in shards.iter() {
             let data = self.shard_mut(shard);
             data.swap(a, b);
             for (db, other) in [(a, b), (b, a)] {

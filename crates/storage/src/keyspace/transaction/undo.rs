@@ -59,6 +59,8 @@ enum UndoRecord {
     Flag { db: u16, key: Box<[u8]>, was_blessed: bool },
     /// A collection with an active undo log was renamed or moved to another database.
     Moved { from: (u16, Box<[u8]>), to: (u16, Box<[u8]>) },
+    /// The same for a long string. Its later changes have their own records.
+    MovedString { from: (u16, Box<[u8]>), to: (u16, Box<[u8]>) },
     /// One shard's part of a flushed database. `is_async` is the option of the command.
     Flushed { db: u16, shard: usize, contents: Box<Db>, is_async: bool },
 }
@@ -73,7 +75,9 @@ impl UndoRecord {
             | Self::Overwritten { db, .. }
             | Self::Flag { db, .. }
             | Self::Flushed { db, .. } => *db = new_number(*db),
-            Self::Moved { from, to } => (from.0, to.0) = (new_number(from.0), new_number(to.0)),
+            Self::Moved { from, to } | Self::MovedString { from, to } => {
+                (from.0, to.0) = (new_number(from.0), new_number(to.0));
+            }
         }
     }
 }
@@ -104,7 +108,7 @@ impl UndoState {
 
     /// Returns `true` if the transaction has changed the key with this hash.
     pub fn has_saved(&self, db: u16, hash: u64) -> bool {
-        self.saved.contains(&(db, hash))
+        self.saved.contains(&(db, hash)) || self.patched.contains_key(&(db, hash))
     }
 
     /// Returns the entries that a rollback would put back.
@@ -134,6 +138,13 @@ impl UndoState {
     /// Keeps one shard's part of a database that is being flushed.
     pub(crate) fn save_flushed(&mut self, db: u16, shard: usize, contents: Db, is_async: bool) {
         self.records.push(UndoRecord::Flushed { db, shard, contents: contents.into(), is_async });
+    }
+
+    /// Records that a long string has moved. Its new key counts as unchanged again.
+    pub(crate) fn save_moved_string(&mut self, from: (u16, &Key<'_>), to: (u16, &Key<'_>)) {
+        self.saved.remove(&(to.0, to.1.hash));
+        self.patched.entry((to.0, to.1.hash)).or_default();
+        self.records.push(UndoRecord::MovedString { from: location(from), to: location(to) });
     }
 
     /// Records that two databases are being swapped.
@@ -266,11 +277,22 @@ impl Keyspace<'_> {
         Some(entry)
     }
 
+    /// Saves a key that is about to be renamed. Returns `true` instead for a long string, because a
+    /// copy would make the next write to it copy the whole buffer.
+    pub(crate) fn save_before_move(&mut self, db: u16, key: &Key<'_>) -> bool {
+        let is_long = |entry: &Entry| matches!(entry.obj(), Some(Obj::Long(_)));
+        let is_moved_back = !self.effects.undo.saved.contains(&(db, key.hash))
+            && self.db_for_key(db, key).find(key).is_some_and(|it| is_long(&it));
+        if !is_moved_back {
+            self.save_value(db, key);
+        }
+        is_moved_back
+    }
+
     /// Records that an already saved entry is about to move to a key that does not exist.
     pub(crate) fn save_move(&mut self, from: (u16, &Key<'_>), to: (u16, &Key<'_>), entry: &Entry) {
         self.save_absence(to.0, to.1);
         if has_undo_log(entry) {
-            let location = |(db, key): (u16, &Key<'_>)| (db, Box::from(key.bytes));
             self.effects
                 .undo
                 .records
@@ -288,6 +310,7 @@ impl Keyspace<'_> {
             match record {
                 UndoRecord::Absent { .. }
                 | UndoRecord::Flag { .. }
+                | UndoRecord::MovedString { .. }
                 | UndoRecord::Overwritten { .. } => {}
                 UndoRecord::Copied { db, entry } if self.shares_most(db, &entry) => drop(entry),
                 UndoRecord::Saved { entry, .. } | UndoRecord::Copied { entry, .. } => {
@@ -358,6 +381,12 @@ impl Keyspace<'_> {
                     entry.set_expiry(expiry);
                     self.restore_entry(db, entry);
                 }
+                UndoRecord::MovedString { from, to } => {
+                    let key = Key::new(&to.1);
+                    let entry = self.db_for_key_mut(to.0, &key).remove(&key);
+                    let entry = entry.expect("later changes were already rolled back");
+                    self.restore_entry(from.0, entry.renamed(&from.1));
+                }
                 UndoRecord::Moved { from, to } => {
                     let location = Key::new(&to.1);
                     let exists = (self.db_for_key_mut(to.0, &location).find(&location))
@@ -395,6 +424,10 @@ impl Keyspace<'_> {
         let entry = self.db_for_key_mut(db, key).remove(key);
         self.effects.garbage.extend(entry);
     }
+}
+
+fn location((db, key): (u16, &Key<'_>)) -> (u16, Box<[u8]>) {
+    (db, key.bytes.into())
 }
 
 fn has_undo_log(entry: &Entry) -> bool {

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! The *options* say which parts exist. Only [`Encoding::Fields`] stores them; the other encodings
-//! imply theirs.
+//! imply theirs. [Native snapshots](crate::rdb) store the encoding, the options and the payload, so
+//! a change to their meaning needs a new version of that format.
 //!
 //! # Invariants
 //! - An entry with an address owns one reference to that [`Template`] or [`Dictionary`].
@@ -44,28 +45,28 @@ const ADDRESS_BYTES: usize = 6;
 pub(super) const COLLECTION_BYTES_MAX: usize = 512;
 
 /// The lengths of the strings that are compressed. A longer one would delay each read of it.
-const STRING_LENS: Range<usize> = 64..64 << 10;
+pub(crate) const STRING_LENS: Range<usize> = 64..64 << 10;
 
 /// About the memory that a collection saves by moving into its entry.
 pub(super) const OBJECT_BYTES: usize = 48;
 
 /// The options.
-const HAS_TEMPLATE: u8 = 1;
-const HAS_DICTIONARY: u8 = 2;
-const HAS_FIELD_EXPIRY: u8 = 4;
+pub(crate) const HAS_TEMPLATE: u8 = 1;
+pub(crate) const HAS_DICTIONARY: u8 = 2;
+pub(crate) const HAS_FIELD_EXPIRY: u8 = 4;
 /// The fields of a hash do not all expire at the earliest time, or no longer have expiry times.
-pub(super) const HAS_EXPIRY_OFFSETS: u8 = 8;
+pub(crate) const HAS_EXPIRY_OFFSETS: u8 = 8;
 /// The hash expands to a table. Otherwise, either of the two options above selects an `ExpiryPack`.
-pub(super) const IS_TABLE: u8 = 16;
+pub(crate) const IS_TABLE: u8 = 16;
 /// The payload of a hash is uncompressed, and should be compressed.
-pub(super) const IS_COMPRESSIBLE: u8 = 32;
+pub(crate) const IS_COMPRESSIBLE: u8 = 32;
 /// An attempt to do that has failed.
 const IS_REJECTED: u8 = 64;
-const HAS_SUMMARY: u8 = 128;
+pub(crate) const HAS_SUMMARY: u8 = 128;
 
 /// The meaning of the payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Encoding {
+pub(crate) enum Encoding {
     // These four are stripped listpack entries.
     List,
     Set,
@@ -80,7 +81,7 @@ pub(super) enum Encoding {
     Fields,
 }
 
-const ENCODINGS: [Encoding; 8] = [
+pub(crate) const ENCODINGS: [Encoding; 8] = [
     Encoding::List,
     Encoding::Set,
     Encoding::Zset,
@@ -93,20 +94,20 @@ const ENCODINGS: [Encoding; 8] = [
 
 /// The value of a compact entry.
 #[derive(Clone, Copy)]
-pub(super) struct Parts<'a> {
-    pub(super) encoding: Encoding,
+pub(crate) struct Parts<'a> {
+    pub(crate) encoding: Encoding,
     /// When an entry is built, the four options for the parts are derived from those.
-    pub(super) options: u8,
-    pub(super) template: Option<Shared<'a, Template>>,
-    pub(super) dictionary: Option<Shared<'a, Dictionary>>,
-    pub(super) field_expiry_ms: Option<u64>,
+    pub(crate) options: u8,
+    pub(crate) template: Option<Shared<'a, Template>>,
+    pub(crate) dictionary: Option<Shared<'a, Dictionary>>,
+    pub(crate) field_expiry_ms: Option<u64>,
     /// The short values of a compressed hash, or nothing. See [`compact_hash`].
-    pub(super) summary: &'a [u8],
-    pub(super) payload: &'a [u8],
+    pub(crate) summary: &'a [u8],
+    pub(crate) payload: &'a [u8],
 }
 
 /// The address of the contents of an `Arc` that lives for 'a.
-pub(super) struct Shared<'a, T>(*const T, PhantomData<&'a T>);
+pub(crate) struct Shared<'a, T>(*const T, PhantomData<&'a T>);
 
 /// Why a collection is made compact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -417,8 +418,12 @@ impl Entry {
 
     /// Returns a compact entry with the same key and expiry time.
     pub(super) fn compact_copy(&self, parts: Parts<'_>) -> Self {
-        let mut entry =
-            Self::embedded(self.key_bytes(), parts.len(), COMPACT, self.expires_at_ms());
+        Self::from_parts(self.key_bytes(), parts, self.expires_at_ms())
+    }
+
+    /// The key must have at most 255 bytes, and the parts at most 65,535.
+    pub(crate) fn from_parts(key: &[u8], parts: Parts<'_>, expiry: Option<u64>) -> Self {
+        let mut entry = Self::embedded(key, parts.len(), COMPACT, expiry);
         let mut rest = entry.embedded_value_mut();
         let mut write = |bytes: &[u8]| {
             rest.split_off_mut(..bytes.len()).expect("the parts add up").copy_from_slice(bytes);
@@ -462,7 +467,7 @@ impl Entry {
     }
 
     #[inline]
-    pub(super) fn parts(&self) -> Parts<'_> {
+    pub(crate) fn parts(&self) -> Parts<'_> {
         assert!(self.is_compact());
         let encoding = self.encoding();
         let options = self.stored_options() | encoding.implied_options();
@@ -485,7 +490,7 @@ impl Entry {
 }
 
 impl Encoding {
-    fn implied_options(self) -> u8 {
+    pub(crate) fn implied_options(self) -> u8 {
         match self {
             Self::HashValues => HAS_TEMPLATE,
             Self::Compressed => HAS_DICTIONARY,
@@ -495,7 +500,7 @@ impl Encoding {
 }
 
 impl<'a> Parts<'a> {
-    pub(super) fn new(encoding: Encoding, payload: &'a [u8]) -> Self {
+    pub(crate) fn new(encoding: Encoding, payload: &'a [u8]) -> Self {
         Self {
             encoding,
             options: 0,
@@ -530,7 +535,7 @@ impl<'a> Parts<'a> {
     }
 
     /// Returns the encoded size in bytes.
-    fn len(self) -> usize {
+    pub(crate) fn len(self) -> usize {
         1 + usize::from(self.encoding == Encoding::Fields)
             + self.template.map_or(0, |_| ADDRESS_BYTES)
             + self.dictionary.map_or(0, |_| ADDRESS_BYTES)
@@ -550,7 +555,7 @@ impl<'a> Parts<'a> {
 }
 
 impl<'a, T> Shared<'a, T> {
-    pub(super) fn new(arc: &'a Arc<T>) -> Self {
+    pub(crate) fn new(arc: &'a Arc<T>) -> Self {
         Self(Arc::as_ptr(arc), PhantomData)
     }
 
@@ -560,7 +565,7 @@ impl<'a, T> Shared<'a, T> {
         Self(std::ptr::with_exposed_provenance(address as usize), PhantomData)
     }
 
-    pub(super) fn get(self) -> &'a T {
+    pub(crate) fn get(self) -> &'a T {
         // SAFETY: the `Arc` lives for 'a.
         unsafe { &*self.0 }
     }

@@ -33,7 +33,7 @@ use crate::object::obj::{Obj, ObjType, Typed, WrongType};
 /// A larger hash would take long to expand.
 const LISTPACK_BYTES_MAX: usize = 4096;
 const TABLE_BYTES_MAX: usize = 32 << 10;
-const TABLE_FIELDS_MAX: usize = 128;
+pub(crate) const TABLE_FIELDS_MAX: usize = 128;
 
 /// About the memory of a table besides its fields, in all and for each field.
 const TABLE_OVERHEAD_BYTES: (usize, usize) = (160, 16);
@@ -297,7 +297,7 @@ impl Encoded {
 }
 
 /// Returns the summary for an uncompressed value, or nothing if it needs none.
-pub(super) fn summarize(parts: Parts<'_>) -> Vec<u8> {
+pub(crate) fn summarize(parts: Parts<'_>) -> Vec<u8> {
     if parts.encoding != Encoding::Fields || parts.payload.len() < SUMMARIZED_BYTES_MIN {
         return Vec::new();
     }

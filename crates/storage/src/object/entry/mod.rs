@@ -35,8 +35,8 @@
 //! - `Obj` is initialised if and only if the layout is `OBJECT`.
 #![expect(unsafe_code, reason = "manual memory layout")]
 
-mod compact;
-mod compact_hash;
+pub(crate) mod compact;
+pub(crate) mod compact_hash;
 mod key_ref;
 mod residency;
 #[cfg(test)]
@@ -44,6 +44,7 @@ mod tests;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::mem::{self};
+use std::ops::Range;
 use std::ptr::{self, NonNull};
 
 use tsubame_base::protocol::parse_i64;
@@ -527,7 +528,7 @@ impl Entry {
             }
             Some(Obj::Long(old)) if value.len() >= SHARED_BYTES_MIN => {
                 if !old.try_overwrite(value) {
-                    **old = value.to_vec().into();
+                    self.set_obj(Obj::text(value.to_vec()));
                 }
                 self.set_flags(self.flags() & !RAW_ENCODING);
             }
@@ -589,7 +590,7 @@ impl Entry {
     /// Truncates the string to `len` bytes, which must not exceed its length.
     pub(crate) fn truncate(&mut self, len: usize) {
         match self.obj_mut() {
-            Some(Obj::Long(bytes)) if len >= SHARED_BYTES_MIN => **bytes = bytes.slice(0..len),
+            Some(Obj::Long(bytes)) if len >= SHARED_BYTES_MIN => bytes.truncate(len),
             _ => self.modify_buffer(|bytes| bytes.truncate(len)),
         }
     }
@@ -630,8 +631,14 @@ impl Entry {
         result
     }
 
-    /// Passes the string to `modify` in place, after padding it with zeros to at least `len` bytes.
-    pub fn modify_bytes<R>(&mut self, len: usize, modify: impl FnOnce(&mut [u8]) -> R) -> R {
+    /// Passes the string to `modify` in place, which may write only within `ranges`. The string is
+    /// first padded with zeros to cover them.
+    pub fn modify_bytes<R>(
+        &mut self,
+        ranges: impl Iterator<Item = Range<usize>> + Clone,
+        modify: impl FnOnce(&mut [u8]) -> R,
+    ) -> R {
+        let len = ranges.clone().map(|range| range.end).max().unwrap_or(0);
         self.expand();
         let is_long_enough = matches!(self.value(), ValueRef::Bytes(bytes) if bytes.len() >= len);
         if !is_long_enough {
@@ -641,7 +648,7 @@ impl Entry {
         self.set_raw_encoded();
         match self.obj_mut() {
             Some(Obj::Raw(bytes)) => modify(bytes),
-            Some(Obj::Long(bytes)) => modify(bytes.bytes_mut()),
+            Some(Obj::Long(bytes)) => modify(bytes.bytes_mut(ranges)),
             _ => modify(self.embedded_value_mut()),
         }
     }
@@ -687,7 +694,7 @@ impl Entry {
                 }
                 new_entry
             }
-            ValueRef::Bytes(bytes) => Self::object(key, Obj::Raw(bytes.to_vec()), expiry),
+            ValueRef::Bytes(bytes) => Self::object(key, Obj::text(bytes.to_vec()), expiry),
             ValueRef::Obj(obj) => Self::object(key, obj.clone(), expiry),
         }
     }

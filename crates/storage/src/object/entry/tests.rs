@@ -70,7 +70,7 @@ proptest! {
                     value.extend_from_slice(&bytes);
                 }
                 Op::SetByte(at, byte) => {
-                    entry.modify_bytes(at + 1, |bytes| bytes[at] = byte);
+                    entry.modify_bytes(std::iter::once(0..at + 1), |bytes| bytes[at] = byte);
                     value.resize(value.len().max(at + 1), 0);
                     value[at] = byte;
                 }

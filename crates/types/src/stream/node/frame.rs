@@ -9,6 +9,7 @@
 //! field, and is decoded backwards from the end.
 
 use super::{RawEntry, StreamId, varint};
+use crate::listpack::count_untrusted;
 
 /// Entry flags, with the same values as in RDB.
 pub(super) const DELETED: u8 = 1;
@@ -85,6 +86,22 @@ pub(super) fn read(bytes: &[u8], start: usize, shared_fields: usize) -> RawEntry
         frame: Frame { flags, ms, seq, fields, items_bytes },
         items: &bytes[at..backlen_offset],
     }
+}
+
+/// Removes the first entry of untrusted input, and returns its frame and its valid items.
+pub(super) fn take<'a>(bytes: &mut &'a [u8], shared_fields: usize) -> Option<(Frame, &'a [u8])> {
+    let (before, first_varint) = (bytes.len(), varint::take(bytes)?);
+    let (flags, items_bytes) = (first_varint as u8 & FLAGS, (first_varint >> FLAG_BITS) as usize);
+    let (ms, seq) = (varint::take(bytes)? as i64, varint::unzigzag(varint::take(bytes)?));
+    let (fields, items_per_field) = if flags & SAME_NAMES == 0 {
+        (varint::take(bytes)? as usize, 2)
+    } else {
+        (shared_fields, 1)
+    };
+    let items = bytes.split_off(..items_bytes)?;
+    let _back = bytes.split_off(..varint::size((before - bytes.len()) as u64))?;
+    (count_untrusted(items, true)? == fields.checked_mul(items_per_field)?)
+        .then_some((Frame { flags, ms, seq, fields, items_bytes }, items))
 }
 
 /// Returns the offset of the entry that ends at `at`.

@@ -10,8 +10,10 @@
 //!
 //! Names and values are copied without re-encoding, in both directions.
 
-use super::frame::{FLAGS, Frame, SAME_NAMES};
-use super::{Count, Node, RawEntry, StreamId, write_header};
+use std::iter;
+
+use super::frame::{self, FLAGS, Frame, SAME_NAMES};
+use super::{Count, FIXED_HEADER_BYTES, Node, RawEntry, StreamId, varint, write_header};
 use crate::listpack;
 use crate::listpack::{Builder, Iter, Listpack, Value, encoded_int_size};
 
@@ -25,12 +27,36 @@ impl Node {
             [read_count(&mut items)?, read_count(&mut items)?, read_count(&mut items)?];
         let names = items.next_encoded(fields)?;
         (read_count(&mut items)? == 0).then_some(())?;
-        let mut node = Vec::with_capacity(bytes.len());
+        let entries =
+            iter::from_fn(|| (items.offset() < pack.end()).then(|| read_entry(&mut items, fields)));
+        let node = Self::from_entries(first, (fields, names), entries, bytes.len())?;
+        ([node.live_count(), node.count(Count::Deleted)] == [live, deleted]).then_some(node)
+    }
+
+    /// Like [`Node::from_listpack`] for the result of [`Node::as_bytes`]. What follows from the
+    /// entries is computed anew, so the node can differ from invalid input.
+    pub fn from_bytes(first: StreamId, bytes: &[u8]) -> Option<Self> {
+        let mut rest = bytes.get(FIXED_HEADER_BYTES..)?;
+        let (fields, names_bytes) = (varint::take(&mut rest)? as usize, varint::take(&mut rest)?);
+        let names = rest.split_off(..names_bytes as usize)?;
+        (listpack::count_untrusted(names, true)? == fields).then_some(())?;
+        let entries = iter::from_fn(|| (!rest.is_empty()).then(|| frame::take(&mut rest, fields)));
+        Self::from_entries(first, (fields, names), entries, bytes.len())
+    }
+
+    /// Builds a node from its shared names and from frames with their items. Fails at a `None`.
+    fn from_entries<'a>(
+        first: StreamId,
+        (fields, names): (usize, &[u8]),
+        entries: impl Iterator<Item = Option<(Frame, &'a [u8])>>,
+        capacity: usize,
+    ) -> Option<Self> {
+        let mut node = Vec::with_capacity(capacity);
         write_header(&mut node, fields, names.len()).copy_from_slice(names);
         let (mut counts, mut last, mut listpack_bytes) =
             ([0, 0], None, empty_size(fields, names.len()));
-        while items.offset() < pack.end() {
-            let (frame, encoded) = read_entry(&mut items, fields)?;
+        for entry in entries {
+            let (frame, encoded) = entry?;
             let id = frame.id(first);
             (id >= first && last.is_none_or(|last| id > last)).then_some(())?;
             last = Some(id);
@@ -40,8 +66,7 @@ impl Node {
             node.resize(at + frame.size(), 0);
             frame.write(&mut node[at..]).copy_from_slice(encoded);
         }
-        (counts == [live, deleted] && last.is_some()).then_some(())?;
-        Self::finish(node, [live, deleted, listpack_bytes])
+        last.and_then(|_| Self::finish(node, [counts[0], counts[1], listpack_bytes]))
     }
 
     pub fn to_listpack(&self) -> Vec<u8> {

@@ -28,6 +28,12 @@ pub(super) fn read(bytes: &[u8], at: &mut usize) -> u64 {
     })
 }
 
+/// Removes the first number of untrusted input.
+pub(super) fn take(bytes: &mut &[u8]) -> Option<u64> {
+    let last = bytes.iter().take(size(u64::MAX)).position(|byte| byte & CONTINUATION == 0)?;
+    Some(read(bytes.split_off(..=last)?, &mut 0))
+}
+
 /// Reads the number that is stored in reverse before `at`, and moves `at` to its start.
 #[inline]
 pub(super) fn read_back(bytes: &[u8], at: &mut usize) -> u64 {

@@ -1,0 +1,87 @@
+//! The dictionaries and templates of a snapshot. Each is an aux field that precedes the keys, and
+//! compact entries refer to it by its position.
+
+use std::io;
+use std::sync::Arc;
+
+use tsubame_types::listpack::Stripped;
+
+use super::decode::check_unique;
+use super::encoder::Encoder;
+use super::error::RdbError;
+use crate::extension::RdbExtension;
+use crate::object::{Dictionaries, Dictionary, RestoredDictionaries, TEMPLATES_MAX, Template};
+
+/// Each one costs a load 0.6 MB, and some time for each value.
+const DICTIONARIES_MAX: usize = 64;
+
+/// What the values of a snapshot share. It keeps all of that allocated.
+#[derive(Default)]
+pub struct SharedData {
+    pub(super) dictionaries: Vec<Arc<Dictionary>>,
+    /// With the number of their fields. For writing, they are sorted by address.
+    pub(super) templates: Vec<(Arc<Template>, usize)>,
+}
+
+impl SharedData {
+    /// Collects what a snapshot will write. Values can later get other dictionaries and templates.
+    pub fn capture(dictionaries: Option<&Dictionaries>, has_templates: bool) -> Self {
+        let mut templates = if has_templates { Template::all() } else { Vec::new() };
+        templates.sort_unstable_by_key(Arc::as_ptr);
+        Self {
+            dictionaries: dictionaries.map_or(Vec::new(), |it| it.in_use(DICTIONARIES_MAX)),
+            templates: templates.into_iter().map(|it| (it, 0)).collect(),
+        }
+    }
+
+    /// Passes each aux field to `write`.
+    pub fn write(
+        &self,
+        encoder: Encoder,
+        mut write: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let dictionaries = (self.dictionaries.iter())
+            .map(|it| (RdbExtension::Dictionary, [&[0], it.prepared.content()].concat()));
+        let templates =
+            self.templates.iter().map(|it| (RdbExtension::Template, it.0.names().into()));
+        dictionaries.chain(templates).try_for_each(|(extension, value)| {
+            let mut field = Vec::new();
+            encoder.aux(&mut field, extension.tag(), value);
+            write(&field)
+        })
+    }
+
+    /// Adds an aux field if it is a dictionary or a template.
+    ///
+    /// # Errors
+    /// If its value is invalid, or there are too many.
+    pub fn add(&mut self, extension: RdbExtension, value: &[u8]) -> Result<(), RdbError> {
+        if extension == RdbExtension::Dictionary {
+            let content =
+                value.strip_prefix(&[0]).filter(|_| self.dictionaries.len() < DICTIONARIES_MAX);
+            let dictionary = content.and_then(|it| Dictionary::new(it.to_vec()));
+            self.dictionaries.push(dictionary.ok_or(RdbError::Malformed("invalid dictionary"))?);
+        } else if extension == RdbExtension::Template {
+            let count = Stripped(value).validate().filter(|_| self.templates.len() < TEMPLATES_MAX);
+            let count = count.ok_or(RdbError::Malformed("invalid template"))?;
+            check_unique(Stripped(value))?;
+            self.templates.push((Template::for_names(value), count));
+        }
+        Ok(())
+    }
+
+    /// Returns the dictionaries for compression on a server with this limit in bytes, or 0.
+    pub fn restore_dictionaries(&self, memory_limit: u64) -> RestoredDictionaries {
+        RestoredDictionaries::new(&self.dictionaries, memory_limit)
+    }
+
+    pub(super) fn dictionary_index(&self, dictionary: &Dictionary) -> Option<usize> {
+        self.dictionaries.iter().position(|it| std::ptr::eq(&**it, dictionary))
+    }
+
+    pub(super) fn template_index(&self, template: &Template) -> Option<usize> {
+        self.templates
+            .binary_search_by_key(&std::ptr::from_ref(template), |it| Arc::as_ptr(&it.0))
+            .ok()
+    }
+}

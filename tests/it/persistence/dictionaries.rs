@@ -1,0 +1,63 @@
+//! A standard snapshot has the dictionaries, so data takes the same memory after a restart.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use crate::memory::fits_again::run_all;
+use crate::support::commands::{call, info, start};
+use crate::support::{Server, wait_until};
+
+/// Returns messages that are made from a few texts, which no other `kind` has.
+fn messages(kind: u64, count: usize) -> Vec<Vec<String>> {
+    let rng = &mut StdRng::seed_from_u64(kind);
+    let mut text = || String::from_iter((0..2000).map(|_| rng.random_range('a'..='p')));
+    let texts = Vec::from_iter((0..20).map(|_| text()));
+    let command = |n| {
+        let message = format!("{n} {}", texts.choose(rng).expect("some"));
+        vec!["SET".to_owned(), format!("mail:{kind}:{n}"), message]
+    };
+    (0..count).map(command).collect()
+}
+
+fn number(server: &Server, field: &str) -> u64 {
+    info(&mut server.client(), "memory", field).parse().expect("the field is a number")
+}
+
+#[test]
+fn each_value_gets_its_dictionary_again() {
+    // The limit makes the server compress the values at once.
+    let mut server = start(&["--maxmemory", "1", "--threads", "1"]);
+    let client = &mut server.client();
+    for kind in 0..3 {
+        call(client, "CONFIG SET maxmemory 0");
+        run_all(client, &messages(kind, 5000));
+        call(client, "CONFIG SET maxmemory 1");
+        wait_until("the data is compact", || {
+            number(&server, "compression_pending_bytes") <= 1 << 20
+        });
+    }
+    let fields = ["compression_dictionaries", "compression_saved_bytes"];
+    let [dictionaries, saved_bytes] = fields.map(|field| number(&server, field));
+    assert!(dictionaries >= 3, "{dictionaries}");
+    assert_eq!(call(client, "SAVE"), "+OK");
+    server.restart(&["--rdb-save-dictionaries", "no"]);
+    assert_eq!(number(&server, fields[0]), dictionaries);
+    assert!(number(&server, fields[1]) >= saved_bytes / 100 * 99);
+
+    assert_eq!(call(&mut server.client(), "SAVE"), "+OK");
+    let file = std::fs::read(server.dir().join("dump.rdb")).expect("the file exists");
+    assert!(!String::from_utf8_lossy(&file).contains("tsubame-dictionary"));
+}
+
+/// Regression test: without a limit, nothing was compressed before the whole log had been replayed.
+#[test]
+#[ignore = "slow"]
+fn aof_is_compressed_while_it_is_replayed() {
+    const BYTES: u64 = 100 << 20;
+    let options = ["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0", "--threads", "2"];
+    let mut server = start(&options);
+    run_all(&mut server.client(), &messages(0, BYTES as usize / 2000));
+    server.restart(&options);
+    assert!(number(&server, "compression_pending_bytes") < BYTES / 3);
+}
