@@ -536,6 +536,16 @@ fn write_after_getrange_does_not_copy_the_string() {
     assert!(bytes < 200_000, "{bytes} bytes");
 }
 
+#[test]
+fn transaction_does_not_copy_a_long_string_that_it_renames() {
+    let stream = &mut *lock_server();
+    call(stream, &["SET", "renamed", &"v".repeat(2_000_000)]);
+    let script = "redis.call('RENAME', KEYS[1], KEYS[2]) redis.call('RENAME', KEYS[2], KEYS[1])";
+    let request = ["EVAL", script, "2", "renamed", "temporary"];
+    let bytes = increase(&ALLOCATED_BYTES, || call(stream, &request));
+    assert!(bytes < 200_000, "{bytes} bytes");
+}
+
 /// The head node is full, so each push adds a node and each pop removes one.
 #[test]
 fn stack_of_integers_does_not_compress_a_node_with_each_push() {

@@ -11,8 +11,8 @@ use tsubame_storage::aof::commands::RecordWriter;
 use tsubame_storage::keyspace::Entry;
 use tsubame_storage::keyspace::value::register_extension_types;
 use tsubame_storage::rdb::{
-    Checksum, Decoded, Encoder, Format, Item, NATIVE_FORMAT, Parser, RdbError, SharedData, dump, dump_functions, restore,
-    restore_functions,
+    Checksum, Decoded, Encoder, Format, Item, NATIVE_FORMAT, Parser, RdbError, SharedData, dump,
+    dump_functions, restore, restore_functions,
 };
 use tsubame_types::Limits;
 use tsubame_types::hash::HashLimits;

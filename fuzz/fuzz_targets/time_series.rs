@@ -6,7 +6,6 @@ use libfuzzer_sys::fuzz_target;
 use tsubame_storage::keyspace::value::register_extension_types;
 use tsubame_storage::keyspace::{Entry, Labels, Typed};
 use tsubame_storage::rdb::{Checksum, Decoded, Encoder, Format, dump, restore};
-use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 use tsubame_timeseries::{
     Aggregation, Aggregator, BucketTimestamp, Buckets, Filter, Query, Row, Sample, Series,
     TIMESTAMP_MAX, TYPE,
@@ -14,6 +13,7 @@ use tsubame_timeseries::{
 use tsubame_types::Limits;
 use tsubame_types::hash::HashLimits;
 use tsubame_types::list::NodeLimit;
+use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 use tsubame_types::set::SetLimits;
 use tsubame_types::zset;
 
@@ -57,11 +57,15 @@ fn use_series(series: &mut Series) {
         let buckets = Buckets { duration: last / 7 + 1, alignment: last };
         let timestamp = BucketTimestamp::End;
         let aggregators = aggregator.into();
-        let aggregation = Some(Aggregation { aggregators, buckets, timestamp, reports_empty: true });
+        let aggregation =
+            Some(Aggregation { aggregators, buckets, timestamp, reports_empty: true });
         let (range, is_reverse) = (last / 3..=last, aggregator == Aggregator::Twa);
         let query =
             Query { range, timestamps: None, values: None, aggregation, count: 5, is_reverse };
-        series.view(None).run(&query, &mut 5, &mut NodeLoader::unlimited(ReadMode::OffWorker)).expect("COUNT limits the empty buckets");
+        series
+            .view(None)
+            .run(&query, &mut 5, &mut NodeLoader::unlimited(ReadMode::OffWorker))
+            .expect("COUNT limits the empty buckets");
     }
     for timestamp in [last / 2, last, TIMESTAMP_MAX.min(last + 100)] {
         _ = series.add(Sample { timestamp, value: 1.0 }, None, &mut Vec::new());

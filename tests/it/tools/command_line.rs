@@ -26,7 +26,7 @@ fn every_tool_has_help_and_is_listed() {
     let (overview, script) = (run("--help").1, run("completions bash").1);
     for tool in
         "local-cluster cluster import backup ping merge-acl check-config check-rdb check-aof \
-         man completions"
+         convert-rdb man completions"
             .split(' ')
     {
         let (code, help, _) = run(&format!("{tool} --help"));
