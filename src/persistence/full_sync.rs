@@ -249,8 +249,9 @@ impl<'a> FullSync<'a> {
         }
         let is_installed = matches!(result, Some(Ok(())));
         // With these settings, the snapshot may contain data that a restart with the defaults would
-        // reject. Replace it with a file that this server writes.
+        // reject, or that must not be kept. Replace it with a file that this server writes.
         let may_be_foreign = config.rdb_skip_module_aux.get()
+            || !config.rdb_save_dictionaries.get()
             || config.rdb_version_check.get() == RdbVersionCheck::Relaxed;
         let is_foreign = may_be_foreign && (uses_aof || self.dump_path().exists());
         Persistence::of(server).needs_file_rewrite.store(is_foreign, Ordering::Relaxed);

@@ -25,6 +25,10 @@ const PIECE_ELEMENTS: usize = 64;
 /// The first pass keeps this much of its output for the second.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
+/// The first pass releases no page. If writers save more than this, the string is written without
+/// compression, so that they do not have to wait for that pass.
+const MEASURING_PAGES_MAX: usize = (4 << 20) / PAGE_BYTES;
+
 pub struct LongString {
     bytes: SharedBytes,
     snapshot: Option<Box<StringSnapshot>>,
@@ -172,7 +176,9 @@ impl IncrementalSnapshot for LongString {
 
     fn snapshot_step(&mut self, count: usize) -> bool {
         let Some(snapshot) = &mut self.snapshot else { return true };
-        if matches!(snapshot.pass, Pass::Measuring { .. }) && !snapshot.sink.encodings().lzf_strings
+        let is_busy = snapshot.saved.len() > MEASURING_PAGES_MAX;
+        if matches!(snapshot.pass, Pass::Measuring { .. })
+            && (is_busy || !snapshot.sink.encodings().lzf_strings)
         {
             snapshot.start_output(None);
         }

@@ -44,6 +44,9 @@ const BATCHES_PER_WORKER: usize = 8;
 /// worker's clients.
 const LARGE_RECORD_BYTES: usize = 64 * 1024;
 
+/// Those threads work in parallel, but each needs a second buffer for a string.
+const POOLED_STRING_BYTES_MAX: u64 = 8 << 20;
+
 /// The minimum serialized size of a key: type, name and value.
 const KEY_BYTES_MIN: u64 = 3;
 
@@ -379,7 +382,7 @@ impl<'a> Loader<'a> {
 
     fn decodes_in_chunks(&self, record: &Record) -> bool {
         match self.server.engine.store.is_tiered() {
-            _ if record.is_string() => true,
+            _ if record.is_string() => !record.is_string_below(POOLED_STRING_BYTES_MAX),
             true => record.has_nodes(),
             false => record.has_nodes_at_least(COMPRESSED_NODES_MIN),
         }

@@ -32,6 +32,9 @@ const QUEUE_DIVISOR: usize = 16;
 /// storage from being reused, so it must not wait for long.
 pub(super) const UNREAD_BYTES_MAX: usize = 2 << 20;
 
+/// They also pause while more large values wait for their turn, because those cannot be demoted.
+const QUEUED_VALUES_MAX: usize = 16;
+
 /// A string of at least this length is only cloned under its latch. The sequencer thread encodes
 /// it.
 const LONG_STRING_BYTES: usize = 8 * 1024;
@@ -124,15 +127,15 @@ impl SharedState {
 
     /// Returns `true` if the destination is so far behind that large values must pause too.
     pub(super) fn has_backpressure(&self) -> bool {
+        let unsequenced = self.unsequenced_bytes.load(Ordering::Relaxed);
+        let ready = unsequenced.saturating_sub(self.deferred_bytes.load(Ordering::Relaxed));
         let is_behind = match self.is_urgent() {
+            // The spool stays below this while it can spill.
             true => {
-                let unsequenced = self.unsequenced_bytes.load(Ordering::Relaxed);
-                let deferred = self.deferred_bytes.load(Ordering::Relaxed);
-                // The spool stays below this while it can spill.
                 self.spooled_memory_bytes() > MEMORY_BYTES_MAX + (1 << 20)
-                    || unsequenced > deferred + QUEUED_BYTES_MAX
+                    || ready > QUEUED_BYTES_MAX
             }
-            false => self.unwritten_bytes.load(Ordering::Relaxed) > self.queued_bytes_max(),
+            false => ready + self.unwritten_bytes.load(Ordering::Relaxed) > self.queued_bytes_max(),
         };
         is_behind || self.unread_node_bytes.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
     }
@@ -147,6 +150,7 @@ impl SharedState {
         let unsequenced = self.unsequenced_bytes.load(Ordering::Relaxed);
         unsequenced + self.unwritten_bytes.load(Ordering::Relaxed) > self.queued_bytes_max()
             || self.unread_bytes.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
+            || self.large_values.len() > QUEUED_VALUES_MAX
     }
 }
 
@@ -251,7 +255,8 @@ impl Copier {
         let encoder =
             PartEncoder::start(self.encoder, &mut bytes, (entry, usage), compressed_nodes)?;
         let (shared, sender) = (self.shared.clone(), self.sender.clone());
-        let output = |seq| RdbOutput { seq, db, encoder, encodings, shared, sender };
+        let owned_bytes = matches!(entry.obj(), Some(Obj::Long(_))).then(AtomicUsize::default);
+        let output = |seq| RdbOutput { seq, db, encoder, encodings, owned_bytes, shared, sender };
         self.shared.large_values.start(entry, bytes, output);
         Ok(())
     }
@@ -298,6 +303,9 @@ pub(super) struct RdbOutput {
     db: u16,
     encoder: PartEncoder,
     encodings: Encodings,
+    /// What a deleted string adds to the queued bytes. A cache can replace all of its strings during
+    /// a snapshot, so they must count toward its limits.
+    owned_bytes: Option<AtomicUsize>,
     shared: Arc<SharedState>,
     sender: Sender<Fragment>,
 }
@@ -343,6 +351,10 @@ impl Output for RdbOutput {
 
     fn finish(&self, buffer: &mut Vec<u8>) {
         self.measure(|| self.encoder.finish(buffer));
+        if let Some(bytes) = self.owned_bytes.as_ref().map(|it| it.swap(0, Ordering::Relaxed)) {
+            self.shared.unsequenced_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.shared.deferred_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        }
         self.send(buffer, ColdRun::default(), true);
     }
 
@@ -363,5 +375,15 @@ impl Output for RdbOutput {
 
     fn add_owned(&self, bytes: usize) {
         self.shared.temporary.add(bytes as i64);
+        if let Some(owned_bytes) = &self.owned_bytes {
+            // One huge string must not make all writers wait.
+            let bytes = bytes.min(QUEUED_BYTES_MAX);
+            for counter in
+                [owned_bytes, &self.shared.deferred_bytes, &self.shared.unsequenced_bytes]
+            {
+                counter.fetch_add(bytes, Ordering::Relaxed);
+            }
+            self.shared.check_limit();
+        }
     }
 }

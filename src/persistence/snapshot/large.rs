@@ -182,6 +182,10 @@ impl<O: Output> LargeCopies<O> {
         }
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.lock().copies.len()
+    }
+
     fn first(&self) -> Option<Arc<LargeCopy<O>>> {
         self.0.lock().copies.front().cloned()
     }

@@ -344,7 +344,10 @@ impl SnapshotWriter<'_> {
         }
         self.write(&std::mem::take(&mut header))?;
         let (server, shared, point) = (self.server, self.shared, self.point);
-        shared.compression.write(encoder, |piece| self.write(piece))?;
+        // After FLUSHALL, values that wait to be freed still use their dictionaries.
+        if point.db_sizes.iter().any(|(keys, _)| *keys > 0) {
+            shared.compression.write(encoder, |piece| self.write(piece))?;
+        }
         point.definitions.write(server, encoder, |piece| self.write(piece))?;
         for import in &self.point.importing {
             encoder.slot_import(&mut header, import.name.as_str(), &import.ranges);

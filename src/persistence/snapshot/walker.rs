@@ -62,7 +62,11 @@ impl Walker {
     fn copy_large_value(&mut self, executor: &mut Executor) -> StepResult {
         let shared = &self.copier.shared;
         match shared.large_values.advance(executor) {
-            Ok(true) => StepResult::Progressed,
+            Ok(true) => {
+                // The first pass over a string has no output.
+                shared.limit.record_progress();
+                StepResult::Progressed
+            }
             Ok(false) => StepResult::Finished,
             Err(Stop::Retry) => StepResult::Blocked(Stop::Retry),
             Err(key_is_locked) => {

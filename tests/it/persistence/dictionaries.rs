@@ -34,7 +34,7 @@ fn each_value_gets_its_dictionary_again() {
         run_all(client, &messages(kind, 5000));
         call(client, "CONFIG SET maxmemory 1");
         wait_until("the data is compact", || {
-            number(&server, "compression_pending_bytes") <= 1 << 20
+            number(&server, "compressed_strings") + 300 >= 5000 * (kind + 1)
         });
     }
     let fields = ["compression_dictionaries", "compression_saved_bytes"];
@@ -48,6 +48,23 @@ fn each_value_gets_its_dictionary_again() {
     assert_eq!(call(&mut server.client(), "SAVE"), "+OK");
     let file = std::fs::read(server.dir().join("dump.rdb")).expect("the file exists");
     assert!(!String::from_utf8_lossy(&file).contains("tsubame-dictionary"));
+}
+
+#[test]
+fn dump_that_flushall_writes_has_no_dictionary() {
+    let server = start(&["--save", "3600 1", "--rdb-format", "native", "--compact-all", "yes"]);
+    let client = &mut server.client();
+    wait_until("a dictionary is in use", || {
+        run_all(client, &messages(0, 1000));
+        number(&server, "compressed_strings") > 0
+    });
+    for (command, has_dictionary) in [("SAVE", true), ("FLUSHALL ASYNC", false)] {
+        assert_eq!(call(client, command), "+OK");
+        wait_until("the dump is written", || {
+            let file = std::fs::read(server.dir().join("dump.rdb")).expect("the file exists");
+            String::from_utf8_lossy(&file).contains("tsubame-dictionary") == has_dictionary
+        });
+    }
 }
 
 /// Regression test: without a limit, nothing was compressed before the whole log had been replayed.

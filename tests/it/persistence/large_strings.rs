@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 
 use crate::support::commands::{call, info, start};
-use crate::support::{Client, Server};
+use crate::support::{Client, Server, wait_until};
 
 const OPTIONS: [&str; 4] = ["--enable-debug-command", "yes", "--threads", "2"];
 const MIB: usize = 1 << 20;
@@ -80,4 +80,26 @@ fn save_and_load_need_no_second_copy() {
         });
         assert!(peak.max(server.peak_rss()) < limit, "{peak}, {}, {limit}", server.peak_rss());
     }
+}
+
+/// Regression test: the snapshot kept every replaced string while its destination was slow.
+#[test]
+#[cfg(target_os = "linux")]
+fn replaced_strings_count_toward_the_limits_of_a_snapshot() {
+    const KEYS: usize = 150;
+    let server = start(&["--repl-diskless-sync-delay", "0", "--rdbcompression", "no"]);
+    let (client, value) = (&mut server.client(), vec![b'v'; 2 * MIB]);
+    (0..KEYS).for_each(|key| _ = client.call(&[b"SET", key.to_string().as_bytes(), &value]));
+    let before = server.peak_rss();
+    // This replica reads nothing, and the log keeps only deletions.
+    let mut replica = server.client();
+    call(&mut replica, "REPLCONF capa eof");
+    replica.send(&[&b"PSYNC"[..], b"?", b"-1"]);
+    wait_until("the sync starts", || info(client, "persistence", "rdb_bgsave_in_progress") == "1");
+    for key in 0..KEYS {
+        call(client, &format!("DEL {key}"));
+        call(client, &format!("SETRANGE new:{key} {} v", 2 * MIB - 1));
+    }
+    let growth = server.peak_rss() - before;
+    assert!(growth < (KEYS * MIB * 3 / 2) as u64, "{growth} bytes");
 }

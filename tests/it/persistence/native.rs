@@ -302,7 +302,7 @@ fn damage_is_an_error_and_never_a_panic() {
     let (rng, limits) = (&mut StdRng::seed_from_u64(seed), Limits::from_config(&Config::default()));
     let with_nodes = save(&server);
     assert_eq!(call(&mut server.client(), "DEL queue events"), ":2");
-    for (file, keys, rounds) in [(with_nodes, 138, 60), (save(&server), 136, 1000)] {
+    for (file, keys, rounds) in [(with_nodes, 130, 60), (save(&server), 128, 1000)] {
         assert_eq!(decode(&file, true, &limits).ok(), Some(keys));
         let unsigned = [&file[..file.len() - 8], &[0; 8]].concat();
         assert!(decode(&unsigned, true, &limits).is_err());

@@ -784,10 +784,11 @@ impl<'a> Keyspace<'a> {
         if self.effects.undo.is_active() && !is_moved_back {
             self.save_move((db, from), (to_db, to), &entry);
         }
+        let access = entry.access();
         let entry = if from.bytes == to.bytes { entry } else { entry.renamed(to.bytes) };
         self.with_db(to_db).insert_entry(to, entry);
         if is_moved_back {
-            self.effects.undo.save_moved_string((db, from), (to_db, to));
+            self.effects.undo.save_moved_string((db, from), (to_db, to), access);
         }
     }
 

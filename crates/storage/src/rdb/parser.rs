@@ -16,7 +16,9 @@ use super::code::{Dialect, RdbType, op};
 use super::compressed::{self, Source};
 use super::decode::{self, Decoded};
 use super::error::RdbError;
-use super::layout::{ElementLayout, Part, Scanner, are_items_empty, opcode_layout, value_layout};
+use super::layout::{
+    ElementLayout, Part, Scanner, are_items_empty, opcode_layout, skip_string_header, value_layout,
+};
 use super::native::{self, KeyBlock};
 use super::reader::{ReadError, Reader};
 use super::template::Templates;
@@ -123,6 +125,12 @@ impl Record {
     /// Returns `true` if [`Parser::decode_string`] can decode the value.
     pub fn is_string(&self) -> bool {
         self.kind == RdbType::String
+    }
+
+    /// Returns `true` for a string that is shorter than `len` bytes without compression.
+    pub fn is_string_below(&self, len: u64) -> bool {
+        let lens = || skip_string_header(&mut Reader::new(self.value().ok()?)).ok();
+        self.is_string() && lens().is_some_and(|(stored, original)| stored.max(original) < len)
     }
 
     /// Returns `true` if [`Parser::decode_nodes`] can decode the value.

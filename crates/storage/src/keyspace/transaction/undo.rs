@@ -60,7 +60,7 @@ enum UndoRecord {
     /// A collection with an active undo log was renamed or moved to another database.
     Moved { from: (u16, Box<[u8]>), to: (u16, Box<[u8]>) },
     /// The same for a long string. Its later changes have their own records.
-    MovedString { from: (u16, Box<[u8]>), to: (u16, Box<[u8]>) },
+    MovedString { from: (u16, Box<[u8]>), to: (u16, Box<[u8]>), access: u32 },
     /// One shard's part of a flushed database. `is_async` is the option of the command.
     Flushed { db: u16, shard: usize, contents: Box<Db>, is_async: bool },
 }
@@ -75,7 +75,7 @@ impl UndoRecord {
             | Self::Overwritten { db, .. }
             | Self::Flag { db, .. }
             | Self::Flushed { db, .. } => *db = new_number(*db),
-            Self::Moved { from, to } | Self::MovedString { from, to } => {
+            Self::Moved { from, to } | Self::MovedString { from, to, .. } => {
                 (from.0, to.0) = (new_number(from.0), new_number(to.0));
             }
         }
@@ -141,10 +141,19 @@ impl UndoState {
     }
 
     /// Records that a long string has moved. Its new key counts as unchanged again.
-    pub(crate) fn save_moved_string(&mut self, from: (u16, &Key<'_>), to: (u16, &Key<'_>)) {
+    pub(crate) fn save_moved_string(
+        &mut self,
+        from: (u16, &Key<'_>),
+        to: (u16, &Key<'_>),
+        access: u32,
+    ) {
         self.saved.remove(&(to.0, to.1.hash));
         self.patched.entry((to.0, to.1.hash)).or_default();
-        self.records.push(UndoRecord::MovedString { from: location(from), to: location(to) });
+        self.records.push(UndoRecord::MovedString {
+            from: location(from),
+            to: location(to),
+            access,
+        });
     }
 
     /// Records that two databases are being swapped.
@@ -381,10 +390,11 @@ impl Keyspace<'_> {
                     entry.set_expiry(expiry);
                     self.restore_entry(db, entry);
                 }
-                UndoRecord::MovedString { from, to } => {
+                UndoRecord::MovedString { from, to, access } => {
                     let key = Key::new(&to.1);
                     let entry = self.db_for_key_mut(to.0, &key).remove(&key);
-                    let entry = entry.expect("later changes were already rolled back");
+                    let mut entry = entry.expect("later changes were already rolled back");
+                    entry.set_access(access);
                     self.restore_entry(from.0, entry.renamed(&from.1));
                 }
                 UndoRecord::Moved { from, to } => {
