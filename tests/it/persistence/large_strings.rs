@@ -94,7 +94,7 @@ fn replaced_strings_count_toward_the_limits_of_a_snapshot() {
     // This replica reads nothing, and the log keeps only deletions.
     let mut replica = server.client();
     call(&mut replica, "REPLCONF capa eof");
-    replica.send(&[&b"PSYNC"[..], b"?", b"-1"]);
+    replica.send(&["PSYNC", "?", "-1"]).expect("the server is running");
     wait_until("the sync starts", || info(client, "persistence", "rdb_bgsave_in_progress") == "1");
     for key in 0..KEYS {
         call(client, &format!("DEL {key}"));
