@@ -135,7 +135,12 @@ impl SharedState {
                 self.spooled_memory_bytes() > MEMORY_BYTES_MAX + (1 << 20)
                     || ready > QUEUED_BYTES_MAX
             }
-            false => ready + self.unwritten_bytes.load(Ordering::Relaxed) > self.queued_bytes_max(),
+            // The allocator keeps the pages of a longer queue once for each worker that has filled it.
+            false => {
+                ready > 2 * QUEUED_BYTES_MIN
+                    || ready + self.unwritten_bytes.load(Ordering::Relaxed)
+                        > self.queued_bytes_max()
+            }
         };
         is_behind || self.unread_node_bytes.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
     }
@@ -148,9 +153,12 @@ impl SharedState {
     /// Returns `true` if walkers must pause.
     pub(super) fn is_full(&self) -> bool {
         let unsequenced = self.unsequenced_bytes.load(Ordering::Relaxed);
+        let large_values = self.large_values.len();
         unsequenced + self.unwritten_bytes.load(Ordering::Relaxed) > self.queued_bytes_max()
             || self.unread_bytes.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
-            || self.large_values.len() > QUEUED_VALUES_MAX
+            || large_values > QUEUED_VALUES_MAX
+            // Small values must not take the room that a large one waits for.
+            || (large_values > 0 && self.has_backpressure())
     }
 }
 
