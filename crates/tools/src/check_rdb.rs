@@ -3,7 +3,7 @@
 //!
 //! Every value is decoded as it would be during loading. The exit code is 0 if the file is valid.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -78,7 +78,7 @@ fn check(
         Dialect::Valkey => "Valkey",
         Dialect::Native => "Tsubame's native format",
     };
-    let mut shared = SharedData::default();
+    let (mut shared, mut databases) = (SharedData::default(), BTreeSet::new());
     report(out, parser.position(), &format!("version {version} of {writer}"));
     let limits = Limits::from_config(&Config::default());
     let now_ms = unix_ms();
@@ -123,7 +123,12 @@ fn check(
                 let (name, value) = (name.escape_ascii(), value.escape_ascii());
                 report(out, *offset, &format!("{name} = {value}"));
             }
-            Item::SelectDb(number) => report(out, *offset, &format!("database {number}")),
+            // The keys of the databases are interleaved.
+            Item::SelectDb(number) => {
+                if databases.insert(number) {
+                    report(out, *offset, &format!("database {number}"));
+                }
+            }
             Item::Function(code) => {
                 summary.functions += 1;
                 if let Err(error) = LibrarySource::parse(&code) {

@@ -64,7 +64,7 @@ enum Tool {
     CheckConfig(check_config::Args),
     /// Validates an RDB file and summarizes its contents.
     CheckRdb(check_rdb::Args),
-    /// Rewrites a native snapshot in the format that Redis and Valkey read.
+    /// Rewrites a native snapshot in the standard RDB format.
     ConvertRdb(convert_rdb::Args),
     /// Validates an append-only file, and can truncate it at an error or a timestamp.
     CheckAof(check_aof::Args),

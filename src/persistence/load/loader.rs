@@ -139,6 +139,9 @@ impl<'a> Loader<'a> {
         self.server.memory.loaded_bytes_max.store(0, Ordering::Relaxed);
         let (version, dialect) =
             parser.version().map_err(|error| LoadError::Corrupt { error, at: 0 })?;
+        if dialect == Dialect::Native {
+            tracing::info!("The snapshot has the native format");
+        }
         if !dialect.knows(version) {
             tracing::warn!(
                 "RDB version {version} is newer than this server. The load stops at any data that \

@@ -5,7 +5,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::memory::fits_again::run_all;
-use crate::support::commands::{call, info, start};
+use crate::support::commands::{assert_replies, call, info, start};
 use crate::support::{Server, wait_until};
 
 /// Returns messages that are made from a few texts, which no other `kind` has.
@@ -48,6 +48,27 @@ fn each_value_gets_its_dictionary_again() {
     assert_eq!(call(&mut server.client(), "SAVE"), "+OK");
     let file = std::fs::read(server.dir().join("dump.rdb")).expect("the file exists");
     assert!(!String::from_utf8_lossy(&file).contains("tsubame-dictionary"));
+}
+
+/// Regression test: the dictionary of the base was kept for the later values, which then did not fit.
+#[test]
+fn replay_trains_a_dictionary_for_values_that_differ_from_the_base() {
+    let options = "--appendonly yes --auto-aof-rewrite-percentage 0 --maxmemory 14mb --threads 1 \
+                   --maxmemory-policy allkeys-lru";
+    let options = Vec::from_iter(options.split(' '));
+    let mut server = start(&options);
+    let client = &mut server.client();
+    run_all(client, &messages(0, 8000));
+    call(client, "BGREWRITEAOF");
+    wait_until("the rewrite has ended", || {
+        server.dir().join("appendonlydir/appendonly.aof.2.base.rdb").exists()
+            && info(client, "persistence", "aof_rewrite_in_progress") == "0"
+    });
+    run_all(client, &messages(1, 16_000));
+    assert_eq!(call(client, "DBSIZE"), ":24000");
+    server.restart(&options);
+    assert_replies(&mut server.client(), &[("SET new 1", "+OK"), ("DBSIZE", ":24001")]);
+    assert!(number(&server, "used_memory") < 14 << 20);
 }
 
 #[test]

@@ -343,10 +343,11 @@ fn series_of_small_chunks_moves_as_a_whole() {
     let samples: String = (0..100 * 32).map(|time| format!(" s {time} 7")).collect();
     run_all(client, &["TS.CREATE s CHUNK_SIZE 48", &format!("TS.MADD{samples}")]);
     let series_bytes: u64 = call(client, "MEMORY USAGE s")[1..].parse().expect("a number");
-    for number in 0..=MAXMEMORY / series_bytes {
+    // A copy shares the chunks, so it takes only a third of that.
+    assert!((0..4 * MAXMEMORY / series_bytes).any(|number| {
         run_all(client, &[&format!("COPY s {number}")]);
-    }
-    assert!(info(server, "tiered_cold_keys") > 0);
+        info(server, "tiered_cold_keys") > 0
+    }));
     assert_eq!(call(client, "TS.RANGE 0 - +"), call(client, "TS.RANGE s - +"));
 }
 

@@ -37,8 +37,8 @@ const DRIFT_FACTOR: f64 = 1.25;
 const RETRAINING_BYTES: usize = 1 << 30;
 /// The new dictionary is used if its output has at most this fraction of the old size.
 const IMPROVEMENT_MIN: f64 = 0.9;
-/// The pause after a useless training, as a multiple of its duration. From this number of
-/// dictionaries on, it follows every training.
+/// The pause after two useless trainings in a row, as a multiple of the last one's duration. From
+/// this number of dictionaries on, it follows every training.
 const PAUSE_FACTOR: u64 = 10;
 const UNPAUSED_DICTIONARIES_MAX: usize = 16;
 
@@ -63,6 +63,10 @@ struct State {
     samples: Samples,
     /// The output size per input byte that the dictionary achieved at first, if measured yet.
     baseline: Option<f64>,
+    /// An upper bound for `baseline`, because the data may change before that is measured.
+    expected: Option<f64>,
+    /// The last training has not improved on the dictionary.
+    was_training_useless: bool,
     /// The input and output bytes of the current window, and the input since the last training.
     window: (usize, usize),
     input_bytes: usize,
@@ -89,6 +93,13 @@ struct Samples {
     /// The length of `bytes` at the last tick.
     checked_len: usize,
     memory: TemporaryMemory<kind::Compaction>,
+}
+
+struct TrainingOutcome {
+    /// The new dictionary, if it is clearly better than the old one.
+    codec: Option<Codec>,
+    /// The output size per input byte of the one that is kept, on samples that were not trained on.
+    ratio: Option<f64>,
 }
 
 /// The state of compression with dictionaries.
@@ -233,6 +244,8 @@ impl Dictionaries {
             state.all.retain(|dictionary| dictionary.strong_count() > 0);
             (state.codec, state.phase, state.last_used_ms) =
                 (codec, Phase::Compressing, monotonic_ms());
+            // The next values can be of any kind, so a training compares it with a new dictionary.
+            state.expected = Some(0.0);
         }
     }
 
@@ -269,9 +282,9 @@ impl Dictionaries {
         let (samples, old) = (std::mem::take(&mut state.samples), state.codec.clone());
         let train = move || {
             let started_ms = monotonic_ms();
-            let codec = samples.train(old.as_deref(), this.memory_limit.load(Ordering::Relaxed));
+            let outcome = samples.train(old.as_deref(), this.memory_limit.load(Ordering::Relaxed));
             drop((samples, old));
-            this.finish_training(resets, codec, started_ms);
+            this.finish_training(resets, outcome, started_ms);
         };
         // If the thread cannot start, new samples are collected.
         if thread::Builder::new().name("dictionary".into()).spawn(train).is_ok() {
@@ -279,7 +292,8 @@ impl Dictionaries {
         }
     }
 
-    fn finish_training(&self, resets: u32, codec: Option<Codec>, started_ms: u64) {
+    fn finish_training(&self, resets: u32, outcome: TrainingOutcome, started_ms: u64) {
+        let TrainingOutcome { codec, ratio } = outcome;
         let (mut state, now_ms) = (self.state.lock(), monotonic_ms());
         if state.resets != resets {
             return;
@@ -288,12 +302,17 @@ impl Dictionaries {
         all.retain(|dictionary| dictionary.strong_count() > 0);
         all.extend(codec.iter().map(|codec| Arc::downgrade(&codec.dictionary)));
         self.trainings.fetch_add(1, Ordering::Relaxed);
-        let pauses = codec.is_none() || all.len() > UNPAUSED_DICTIONARIES_MAX;
+        let is_useless = codec.is_none();
+        let pauses =
+            is_useless && state.was_training_useless || all.len() > UNPAUSED_DICTIONARIES_MAX;
         self.generation.fetch_add(codec.is_some().into(), Ordering::Relaxed);
         *state = State {
             codec: codec.map(Arc::new).or(state.codec.take()),
             all,
             phase: Phase::Compressing,
+            // Samples can differ from whole values for good, which must not repeat the training.
+            expected: ratio.filter(|_| !pauses),
+            was_training_useless: is_useless,
             last_used_ms: now_ms,
             pause_until_ms: now_ms + u64::from(pauses) * PAUSE_FACTOR * (now_ms - started_ms),
             resets,
@@ -318,7 +337,8 @@ impl State {
         }
         let (input, output) = std::mem::take(&mut self.window);
         let ratio = output as f64 / input as f64;
-        let change = ratio / *self.baseline.get_or_insert(ratio);
+        let change =
+            ratio / *self.baseline.get_or_insert(ratio.min(self.expected.unwrap_or(ratio)));
         let has_drifted = !(1.0 / DRIFT_FACTOR..DRIFT_FACTOR).contains(&change);
         if (has_drifted || self.input_bytes >= RETRAINING_BYTES)
             && self.last_used_ms >= self.pause_until_ms
@@ -329,8 +349,7 @@ impl State {
 }
 
 impl Samples {
-    /// Returns `None` if the result is not clearly better than `old`.
-    fn train(&self, old: Option<&Codec>, memory_limit: u64) -> Option<Codec> {
+    fn train(&self, old: Option<&Codec>, memory_limit: u64) -> TrainingOutcome {
         let (test_lens, lens) = self.lens.split_at(self.lens.len() / TEST_DIVISOR);
         let (test_bytes, bytes) = self.bytes.split_at(test_lens.iter().sum());
         os::unmap_large_blocks_when_freed();
@@ -343,8 +362,13 @@ impl Samples {
             };
             test_lens.iter().map(compress).sum::<usize>() as f64
         };
-        old.is_none_or(|old| output_bytes(&new) < IMPROVEMENT_MIN * output_bytes(old))
-            .then_some(new)
+        let (new_bytes, old_bytes) = (output_bytes(&new), old.map(output_bytes));
+        let (codec, bytes) = match old_bytes {
+            Some(old_bytes) if new_bytes >= IMPROVEMENT_MIN * old_bytes => (None, old_bytes),
+            _ => (Some(new), new_bytes),
+        };
+        let ratio = (!test_bytes.is_empty()).then(|| bytes / test_bytes.len() as f64);
+        TrainingOutcome { codec, ratio }
     }
 }
 

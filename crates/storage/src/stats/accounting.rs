@@ -84,6 +84,9 @@ struct ScratchThreads {
     /// The balances of finished threads. They count towards `maxmemory` once their
     /// [`TemporaryMemory`] is dropped.
     finished: i64,
+    /// The part of `finished` whose threads are in [`ScratchThread::untracked`]: for other jobs, and
+    /// for snapshots.
+    paused: [i64; 2],
 }
 
 #[derive(Debug)]
@@ -112,20 +115,23 @@ pub struct ScratchThread<'a, K: Kind> {
 impl<K: Kind> ScratchThread<'_, K> {
     /// Runs `work` as if on an untracked thread. For code that passes buffers to such threads.
     pub fn untracked<R>(&self, work: impl FnOnce() -> R) -> R {
-        let balance = self.detach();
+        let (mut threads, kind) = (self.accounting.scratch.lock(), self.counters.is_snapshot);
+        let balance = self.detach(&mut threads);
+        threads.paused[usize::from(kind)] += balance;
+        drop(threads);
         let result = work();
         let mut threads = self.accounting.scratch.lock();
         self.counters.base.store(thread_balance() - balance, Ordering::Relaxed);
         threads.finished -= balance;
+        threads.paused[usize::from(kind)] -= balance;
         threads.running.push(self.counters.clone());
         temporary::set_role(ThreadRole::Scratch);
         result
     }
 
     /// Makes the thread untracked, and returns the balance that it leaves behind.
-    fn detach(&self) -> i64 {
+    fn detach(&self, threads: &mut ScratchThreads) -> i64 {
         temporary::set_role(ThreadRole::Untracked);
-        let mut threads = self.accounting.scratch.lock();
         threads.running.retain(|other| !Arc::ptr_eq(other, &self.counters));
         let balance = self.counters.balance();
         threads.finished += balance;
@@ -135,7 +141,8 @@ impl<K: Kind> ScratchThread<'_, K> {
 
 impl<K: Kind> Drop for ScratchThread<'_, K> {
     fn drop(&mut self) {
-        self.remainder.adopt(self.detach());
+        let balance = self.detach(&mut self.accounting.scratch.lock());
+        self.remainder.adopt(balance);
     }
 }
 
@@ -188,8 +195,9 @@ impl MemoryAccounting {
     /// Returns the name of each kind of temporary memory and its bytes, and then `jobs`: what the
     /// other running jobs of scratch threads have allocated.
     pub fn temporary_bytes(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let mut balances = [0; 2];
-        for thread in &self.scratch.lock().running {
+        let threads = self.scratch.lock();
+        let mut balances = threads.paused;
+        for thread in &threads.running {
             balances[usize::from(thread.is_snapshot)] += thread.balance();
         }
         // The threads of a snapshot free the copies that the workers have made for it.

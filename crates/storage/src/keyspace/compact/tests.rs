@@ -202,8 +202,6 @@ fn dictionary_follows_the_data_and_is_freed_with_its_last_value() {
     train(&compaction, 0);
     let mut old = compressed(&compaction, &record(0, 1));
     let size_before = compressed(&compaction, &record(1, 1)).size();
-    // These establish the ratio from which the other kind differs.
-    (0..200).for_each(|n| drop(compressed(&compaction, &record(0, n))));
     train(&compaction, 1);
     let size_after = compressed(&compaction, &record(1, 1)).size();
     assert!(2 * size_after < size_before, "{size_after} of {size_before}");
