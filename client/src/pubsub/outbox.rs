@@ -62,6 +62,10 @@ impl Outbox {
         self.events.closed().await;
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.events.is_closed()
+    }
+
     pub(super) fn message(&mut self, message: Message) {
         self.last_notice = None;
         self.send(Event::Message(message));

@@ -121,7 +121,11 @@ impl SubscriptionTask {
             tokio::select! {
                 () = self.outbox.closed() => return,
                 () = self.outbox.drained(), if !may_read => {}
-                Some(change) = changes.recv(), if accepts_calls => self.apply(change),
+                // `select!` chooses at random, and a call after the drop must fail.
+                Some(change) = changes.recv(), if accepts_calls => match self.outbox.is_closed() {
+                    true => return,
+                    false => self.apply(change),
+                },
                 Some(event) = topology.next() => self.follow_topology(&event),
                 () = retry => self.retry(),
                 progress = poll_fn(|cx| {

@@ -125,8 +125,9 @@ fn lists_below_the_size_limit_move_as_a_whole_after_a_load() {
     for_each_key(&mut server.client(), 0..100, push);
     run_all(&mut server.client(), &["SAVE"]);
     server.restart(&options);
+    // The load does not wait for the demotion of its last batches.
+    wait_until("most lists are cold", || info(&server, "tiered_cold_keys") > 50);
     assert_eq!(info(&server, "tiered_stored_nodes"), 0);
-    assert!(info(&server, "tiered_cold_keys") > 50);
 }
 
 #[test]

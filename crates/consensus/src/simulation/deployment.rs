@@ -198,6 +198,18 @@ impl Deployment {
         self.shards.iter_mut().for_each(|shard| shard.is_write_due = true);
     }
 
+    /// Requires that another node than `old` commits a write. Each step sends one, so that the
+    /// random pause between two writes does not count.
+    #[track_caller]
+    pub(super) fn await_other_primary(&mut self, old: usize, limit_ms: u64) {
+        let deadline_ms = now_ms() + limit_ms;
+        while self.primary() == old {
+            assert!(now_ms() < deadline_ms, "not within {limit_ms} ms: another node commits");
+            self.write_to_all_shards();
+            self.step();
+        }
+    }
+
     /// Requires that every shard acknowledges a write that is sent after `delay_ms`.
     #[track_caller]
     pub(super) fn await_writes(&mut self, delay_ms: u64, limit_ms: u64) {

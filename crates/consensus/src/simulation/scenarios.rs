@@ -178,7 +178,7 @@ fn sick_primary_is_replaced_within_three_node_timeouts() {
         let (mut it, fault) = form_with_sickness(seed);
         let old = it.primary();
         it.inject(old, fault);
-        it.run_until("another node commits", 3 * TIMEOUT_MS, |it| it.primary() != old);
+        it.await_other_primary(old, 3 * TIMEOUT_MS);
         it.heal(old);
         it.await_all_in_sync();
     });
@@ -311,7 +311,7 @@ fn primary_behind_a_broken_proxy_is_replaced_within_three_node_timeouts() {
         let (mut it, _) = form_with_sickness(seed);
         let old = it.primary();
         it.inject(old, broken_proxy(seed));
-        it.run_until("another node commits", 3 * TIMEOUT_MS, |it| it.primary() != old);
+        it.await_other_primary(old, 3 * TIMEOUT_MS);
         it.heal(old);
         it.await_all_in_sync();
     });
@@ -326,7 +326,7 @@ fn roles_change_only_once_one_of_the_broken_proxies_recovers() {
         it.run(8 * TIMEOUT_MS);
         assert_eq!(it.terms(), terms);
         (0..3).filter(|node| *node != old).for_each(|node| it.heal(node));
-        it.run_until("another node commits", 3 * TIMEOUT_MS, |it| it.primary() != old);
+        it.await_other_primary(old, 3 * TIMEOUT_MS);
     });
 }
 
