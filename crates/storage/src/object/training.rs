@@ -37,8 +37,8 @@ const DRIFT_FACTOR: f64 = 1.25;
 const RETRAINING_BYTES: usize = 1 << 30;
 /// The new dictionary is used if its output has at most this fraction of the old size.
 const IMPROVEMENT_MIN: f64 = 0.9;
-/// The pause after two useless trainings in a row, as a multiple of the last one's duration. From
-/// this number of dictionaries on, it follows every training.
+/// The pause after a useless training, as a multiple of its duration. A ratio that is worse than any
+/// before ends it. From this number of dictionaries on, a full pause follows every training.
 const PAUSE_FACTOR: u64 = 10;
 const UNPAUSED_DICTIONARIES_MAX: usize = 16;
 
@@ -63,10 +63,11 @@ struct State {
     samples: Samples,
     /// The output size per input byte that the dictionary achieved at first, if measured yet.
     baseline: Option<f64>,
-    /// An upper bound for `baseline`, because the data may change before that is measured.
-    expected: Option<f64>,
-    /// The last training has not improved on the dictionary.
-    was_training_useless: bool,
+    /// The worst ratio for which this dictionary was the best. It limits `baseline`, because the data
+    /// may change before that is measured.
+    accepted_ratio: f64,
+    /// The ratio of the last complete window.
+    last_ratio: f64,
     /// The input and output bytes of the current window, and the input since the last training.
     window: (usize, usize),
     input_bytes: usize,
@@ -99,7 +100,8 @@ struct TrainingOutcome {
     /// The new dictionary, if it is clearly better than the old one.
     codec: Option<Codec>,
     /// The output size per input byte of the one that is kept, on samples that were not trained on.
-    ratio: Option<f64>,
+    /// It is 0 if there are none.
+    ratio: f64,
 }
 
 /// The state of compression with dictionaries.
@@ -244,8 +246,6 @@ impl Dictionaries {
             state.all.retain(|dictionary| dictionary.strong_count() > 0);
             (state.codec, state.phase, state.last_used_ms) =
                 (codec, Phase::Compressing, monotonic_ms());
-            // The next values can be of any kind, so a training compares it with a new dictionary.
-            state.expected = Some(0.0);
         }
     }
 
@@ -302,17 +302,17 @@ impl Dictionaries {
         all.retain(|dictionary| dictionary.strong_count() > 0);
         all.extend(codec.iter().map(|codec| Arc::downgrade(&codec.dictionary)));
         self.trainings.fetch_add(1, Ordering::Relaxed);
-        let is_useless = codec.is_none();
-        let pauses =
-            is_useless && state.was_training_useless || all.len() > UNPAUSED_DICTIONARIES_MAX;
+        let pauses = codec.is_none() || all.len() > UNPAUSED_DICTIONARIES_MAX;
+        let accepted_ratio = match codec {
+            Some(_) => ratio,
+            None => ratio.max(state.last_ratio).max(state.accepted_ratio),
+        };
         self.generation.fetch_add(codec.is_some().into(), Ordering::Relaxed);
         *state = State {
             codec: codec.map(Arc::new).or(state.codec.take()),
             all,
             phase: Phase::Compressing,
-            // Samples can differ from whole values for good, which must not repeat the training.
-            expected: ratio.filter(|_| !pauses),
-            was_training_useless: is_useless,
+            accepted_ratio,
             last_used_ms: now_ms,
             pause_until_ms: now_ms + u64::from(pauses) * PAUSE_FACTOR * (now_ms - started_ms),
             resets,
@@ -337,11 +337,13 @@ impl State {
         }
         let (input, output) = std::mem::take(&mut self.window);
         let ratio = output as f64 / input as f64;
-        let change =
-            ratio / *self.baseline.get_or_insert(ratio.min(self.expected.unwrap_or(ratio)));
+        self.last_ratio = ratio;
+        let change = ratio / *self.baseline.get_or_insert(ratio.min(self.accepted_ratio));
         let has_drifted = !(1.0 / DRIFT_FACTOR..DRIFT_FACTOR).contains(&change);
+        let ends_pause = ratio >= DRIFT_FACTOR * self.accepted_ratio
+            && self.all.len() <= UNPAUSED_DICTIONARIES_MAX;
         if (has_drifted || self.input_bytes >= RETRAINING_BYTES)
-            && self.last_used_ms >= self.pause_until_ms
+            && (ends_pause || self.last_used_ms >= self.pause_until_ms)
         {
             self.phase = Phase::Sampling;
         }
@@ -367,8 +369,7 @@ impl Samples {
             Some(old_bytes) if new_bytes >= IMPROVEMENT_MIN * old_bytes => (None, old_bytes),
             _ => (Some(new), new_bytes),
         };
-        let ratio = (!test_bytes.is_empty()).then(|| bytes / test_bytes.len() as f64);
-        TrainingOutcome { codec, ratio }
+        TrainingOutcome { codec, ratio: bytes / test_bytes.len().max(1) as f64 }
     }
 }
 
