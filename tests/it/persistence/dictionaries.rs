@@ -42,7 +42,8 @@ fn each_value_gets_its_dictionary_again() {
     assert!(dictionaries >= 3, "{dictionaries}");
     assert_eq!(call(client, "SAVE"), "+OK");
     server.restart(&["--rdb-save-dictionaries", "no"]);
-    assert_eq!(number(&server, fields[0]), dictionaries);
+    // A dictionary from the transition between two kinds is dropped if the others are better.
+    assert!((3..=dictionaries).contains(&number(&server, fields[0])));
     assert!(number(&server, fields[1]) >= saved_bytes / 100 * 99);
 
     assert_eq!(call(&mut server.client(), "SAVE"), "+OK");

@@ -100,8 +100,7 @@ struct TrainingOutcome {
     /// The new dictionary, if it is clearly better than the old one.
     codec: Option<Codec>,
     /// The output size per input byte of the one that is kept, on samples that were not trained on.
-    /// It is 0 if there are none.
-    ratio: f64,
+    ratio: Option<f64>,
 }
 
 /// The state of compression with dictionaries.
@@ -303,10 +302,12 @@ impl Dictionaries {
         all.extend(codec.iter().map(|codec| Arc::downgrade(&codec.dictionary)));
         self.trainings.fetch_add(1, Ordering::Relaxed);
         let pauses = codec.is_none() || all.len() > UNPAUSED_DICTIONARIES_MAX;
-        let accepted_ratio = match codec {
-            Some(_) => ratio,
-            None => ratio.max(state.last_ratio).max(state.accepted_ratio),
-        };
+        let ratio = ratio.unwrap_or(state.last_ratio);
+        // The samples may have been easier than the values that led to the training. Those are
+        // accepted in steps, so that a lasting difference causes only a few more trainings.
+        let step =
+            state.last_ratio.clamp(state.accepted_ratio, DRIFT_FACTOR * state.accepted_ratio);
+        let accepted_ratio = if codec.is_some() { ratio } else { ratio.max(step) };
         self.generation.fetch_add(codec.is_some().into(), Ordering::Relaxed);
         *state = State {
             codec: codec.map(Arc::new).or(state.codec.take()),
@@ -369,7 +370,8 @@ impl Samples {
             Some(old_bytes) if new_bytes >= IMPROVEMENT_MIN * old_bytes => (None, old_bytes),
             _ => (Some(new), new_bytes),
         };
-        TrainingOutcome { codec, ratio: bytes / test_bytes.len().max(1) as f64 }
+        let ratio = (!test_bytes.is_empty()).then(|| bytes / test_bytes.len() as f64);
+        TrainingOutcome { codec, ratio }
     }
 }
 
