@@ -163,7 +163,7 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
         }
         if is_failed_sync {
             let delay = backoff::delay_after(failed_syncs);
-            tracing::warn!("Retrying the failed sync in {} s", delay.as_secs());
+            tracing::info!("Retrying the failed sync in {} s", delay.as_secs());
             tokio::time::sleep(delay).await;
         } else {
             // With strong consistency, commits may be waiting for this replica.
