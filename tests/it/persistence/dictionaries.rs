@@ -1,7 +1,7 @@
 //! A standard snapshot has the dictionaries, so data takes the same memory after a restart.
 
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
 use crate::memory::fits_again::run_all;
@@ -99,4 +99,14 @@ fn aof_is_compressed_while_it_is_replayed() {
     run_all(&mut server.client(), &messages(0, BYTES as usize / 2000));
     server.restart(&options);
     assert!(number(&server, "compression_pending_bytes") < BYTES / 3);
+}
+
+/// A restore, an import or a slot migration sends the keys in any order, and without dictionaries.
+#[test]
+fn values_that_needed_several_dictionaries_fit_when_they_arrive_mixed() {
+    let server = start(&["--maxmemory", "14mb", "--threads", "1"]);
+    let mut commands = Vec::from_iter((0..4).flat_map(|kind| messages(kind, 8000)));
+    commands.shuffle(&mut StdRng::seed_from_u64(0));
+    run_all(&mut server.client(), &commands);
+    assert_eq!(call(&mut server.client(), "DBSIZE"), ":32000");
 }

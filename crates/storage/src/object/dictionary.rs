@@ -10,7 +10,10 @@ use zstd::zstd_safe::CDict;
 /// Level 3 saves 4% more than level 1. Below this memory limit, its larger tables take more than
 /// that.
 const LEVEL_3_LIMIT_BYTES_MIN: u64 = 10 << 20;
-const DICTIONARY_BYTES_MAX: usize = 64 << 10;
+
+/// The limits of a small and of a large dictionary. The latter is for many kinds of values at once.
+const SMALL_BYTES_MAX: usize = 64 << 10;
+const LARGE_BYTES_MAX: usize = 512 << 10;
 
 /// A replaced dictionary with fewer values costs more memory than it is worth.
 const OBSOLETE_VALUES_MAX: i64 = 4096;
@@ -39,10 +42,26 @@ pub(crate) struct Codec {
     pub(crate) dictionary: Arc<Dictionary>,
 }
 
+/// Returns the dictionary sizes in bytes that are worth trying, in ascending order. There is at
+/// least one. A `memory_limit` of 0 means none.
+pub(super) fn dictionary_sizes(
+    samples_bytes: usize,
+    memory_limit: u64,
+) -> impl Iterator<Item = usize> {
+    let affordable = match memory_limit {
+        0 => LARGE_BYTES_MAX,
+        // The tables of level 1 are too small for a large dictionary.
+        1..LEVEL_3_LIMIT_BYTES_MIN => 0,
+        _ => (memory_limit / 64).min(LARGE_BYTES_MAX as u64) as usize,
+    };
+    let large = Some(affordable.min(samples_bytes / 3)).filter(|it| *it >= 2 * SMALL_BYTES_MAX);
+    [SMALL_BYTES_MAX.min(samples_bytes / 8)].into_iter().chain(large)
+}
+
 impl Dictionary {
     /// Returns `None` if the content is invalid.
     pub(crate) fn new(content: Vec<u8>) -> Option<Arc<Self>> {
-        (content.len() <= DICTIONARY_BYTES_MAX).then_some(())?;
+        (content.len() <= LARGE_BYTES_MAX).then_some(())?;
         Some(Arc::new(Self {
             prepared: PreparedDictionary::new(content)?,
             values: AtomicI64::new(0),
@@ -88,11 +107,15 @@ impl Dictionary {
 }
 
 impl Codec {
-    /// Trains a dictionary on the concatenated `samples` with these lengths. That takes about
-    /// 15 ms for each megabyte.
-    pub(crate) fn train(samples: &[u8], lens: &[usize], memory_limit: u64) -> Self {
-        let content =
-            codec::train_dictionary(samples, lens, DICTIONARY_BYTES_MAX.min(samples.len() / 8));
+    /// Trains a dictionary of at most `bytes_max` on the concatenated `samples` with these lengths.
+    /// That takes about 15 ms for each megabyte of samples.
+    pub(super) fn train(
+        samples: &[u8],
+        lens: &[usize],
+        bytes_max: usize,
+        memory_limit: u64,
+    ) -> Self {
+        let content = codec::train_dictionary(samples, lens, bytes_max);
         let codec = Dictionary::new(content).and_then(|it| Self::new(it, memory_limit));
         codec.expect("a trained dictionary is valid")
     }

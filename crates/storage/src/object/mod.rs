@@ -3,6 +3,7 @@
 //! This module does not know about tables, shards or files.
 
 mod dictionary;
+mod drift;
 pub(crate) mod entry;
 mod labels;
 pub(crate) mod limits;

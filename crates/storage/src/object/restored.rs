@@ -9,8 +9,8 @@ use tsubame_base::sys::{TemporaryMemory, kind};
 
 use super::dictionary::{Codec, Dictionary};
 
-/// The set of grams is a table of 2^N bits. A full dictionary sets 6% of them.
-const GRAM_BITS: u32 = 20;
+/// The set of grams is a table with this many bits for each byte of the dictionary.
+const BITS_PER_GRAM: usize = 16;
 /// About the most grams of a value that are looked up.
 const SAMPLED_GRAMS_MAX: usize = 128;
 
@@ -57,16 +57,20 @@ impl RestoredDictionaries {
         let sample = || grams(text, 1 + text.len() / SAMPLED_GRAMS_MAX);
         let count_known = |candidate: &&Candidate| {
             let known = self.grams(candidate);
-            sample().map(|gram| known[gram / 64] >> (gram % 64) & 1).sum::<u64>()
+            let positions = sample().map(|gram| position(gram, known));
+            positions.map(|at| known[at / 64] >> (at % 64) & 1).sum::<u64>()
         };
         self.codec(self.candidates.iter().max_by_key(count_known)?)
     }
 
     fn grams<'a>(&self, candidate: &'a Candidate) -> &'a [u64] {
         candidate.grams.get_or_init(|| {
-            let mut bits = vec![0u64; 1 << GRAM_BITS >> 6].into_boxed_slice();
-            grams(candidate.dictionary.prepared.content(), 1)
-                .for_each(|it| bits[it / 64] |= 1 << (it % 64));
+            let content = candidate.dictionary.prepared.content();
+            let mut bits = vec![0u64; 1 + content.len() * BITS_PER_GRAM / 64].into_boxed_slice();
+            for gram in grams(content, 1) {
+                let at = position(gram, &bits);
+                bits[at / 64] |= 1 << (at % 64);
+            }
             self.memory.add(size_of_val(&*bits) as i64);
             bits
         })
@@ -83,9 +87,14 @@ impl RestoredDictionaries {
 }
 
 /// Returns the hashes of the grams that start at every `step` bytes of `text`.
-fn grams(text: &[u8], step: usize) -> impl Iterator<Item = usize> {
+fn grams(text: &[u8], step: usize) -> impl Iterator<Item = u32> {
     (0..text.len().saturating_sub(7)).step_by(step).map(|at| {
         let gram = u64::from_le_bytes(*text[at..].first_chunk().expect("eight bytes remain"));
-        (gram.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (64 - GRAM_BITS)) as usize
+        (gram.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) as u32
     })
+}
+
+/// Returns the index of the bit for `gram` in `bits`.
+fn position(gram: u32, bits: &[u64]) -> usize {
+    ((u64::from(gram) * 64 * bits.len() as u64) >> 32) as usize
 }

@@ -15,7 +15,8 @@ use tsubame_base::sys::{TemporaryMemory, kind, monotonic_ms, os};
 use tsubame_types::codec::looks_random;
 use tsubame_types::table::hash_bytes;
 
-use super::dictionary::{Codec, Dictionary};
+use super::dictionary::{Codec, Dictionary, dictionary_sizes};
+use super::drift::{DriftDetector, Training};
 use super::restored::RestoredDictionaries;
 
 /// The limit of an embedded value, with room for the fields of a compact entry.
@@ -32,14 +33,11 @@ const TEST_DIVISOR: usize = 16;
 
 /// The compression ratio is measured over this much input.
 const WINDOW_BYTES: usize = 1 << 20;
-/// A new dictionary is trained if the ratio changes by this factor, or after this much input.
-const DRIFT_FACTOR: f64 = 1.25;
-const RETRAINING_BYTES: usize = 1 << 30;
 /// The new dictionary is used if its output has at most this fraction of the old size.
 const IMPROVEMENT_MIN: f64 = 0.9;
-/// The pause after a useless training, as a multiple of its duration. A ratio that is worse than any
-/// before ends it. From this number of dictionaries on, a full pause follows every training.
-const PAUSE_FACTOR: u64 = 10;
+/// The same for a large dictionary, compared with a small one.
+const LARGE_IMPROVEMENT_MIN: f64 = 0.75;
+/// Beyond this number of dictionaries, a full pause follows every training.
 const UNPAUSED_DICTIONARIES_MAX: usize = 16;
 
 /// A dictionary without values is dropped when it has not been used for this long.
@@ -61,18 +59,8 @@ struct State {
     all: Vec<Weak<Dictionary>>,
     phase: Phase,
     samples: Samples,
-    /// The output size per input byte that the dictionary achieved at first, if measured yet.
-    baseline: Option<f64>,
-    /// The worst ratio for which this dictionary was the best. It limits `baseline`, because the data
-    /// may change before that is measured.
-    accepted_ratio: f64,
-    /// The ratio of the last complete window.
-    last_ratio: f64,
-    /// The input and output bytes of the current window, and the input since the last training.
-    window: (usize, usize),
-    input_bytes: usize,
+    drift: DriftDetector,
     last_used_ms: u64,
-    pause_until_ms: u64,
     /// The number of times that the state was cleared, which discards a running training.
     resets: u32,
 }
@@ -297,28 +285,19 @@ impl Dictionaries {
         if state.resets != resets {
             return;
         }
-        let mut all = std::mem::take(&mut state.all);
-        all.retain(|dictionary| dictionary.strong_count() > 0);
-        all.extend(codec.iter().map(|codec| Arc::downgrade(&codec.dictionary)));
-        self.trainings.fetch_add(1, Ordering::Relaxed);
-        let pauses = codec.is_none() || all.len() > UNPAUSED_DICTIONARIES_MAX;
-        let ratio = ratio.unwrap_or(state.last_ratio);
-        // The samples may have been easier than the values that led to the training. Those are
-        // accepted in steps, so that a lasting difference causes only a few more trainings.
-        let step =
-            state.last_ratio.clamp(state.accepted_ratio, DRIFT_FACTOR * state.accepted_ratio);
-        let accepted_ratio = if codec.is_some() { ratio } else { ratio.max(step) };
-        self.generation.fetch_add(codec.is_some().into(), Ordering::Relaxed);
-        *state = State {
-            codec: codec.map(Arc::new).or(state.codec.take()),
-            all,
-            phase: Phase::Compressing,
-            accepted_ratio,
-            last_used_ms: now_ms,
-            pause_until_ms: now_ms + u64::from(pauses) * PAUSE_FACTOR * (now_ms - started_ms),
-            resets,
-            ..State::default()
+        state.all.retain(|dictionary| dictionary.strong_count() > 0);
+        state.all.extend(codec.iter().map(|codec| Arc::downgrade(&codec.dictionary)));
+        let training = Training {
+            has_replaced_dictionary: codec.is_some(),
+            ratio,
+            is_throttled: state.all.len() > UNPAUSED_DICTIONARIES_MAX,
+            duration_ms: now_ms - started_ms,
         };
+        state.drift.restart(training, now_ms);
+        self.trainings.fetch_add(1, Ordering::Relaxed);
+        self.generation.fetch_add(codec.is_some().into(), Ordering::Relaxed);
+        state.codec = codec.map(Arc::new).or(state.codec.take());
+        (state.phase, state.last_used_ms) = (Phase::Compressing, now_ms);
     }
 }
 
@@ -329,22 +308,10 @@ impl State {
     }
 
     /// Records the result of compressing some strings, and decides whether to train again.
-    fn record(&mut self, (input, output): (usize, usize), window_bytes: usize) {
+    fn record(&mut self, measured: (usize, usize), window_bytes: usize) {
         self.last_used_ms = monotonic_ms();
-        self.window = (self.window.0 + input, self.window.1 + output);
-        self.input_bytes += input;
-        if self.phase != Phase::Compressing || self.window.0 < window_bytes {
-            return;
-        }
-        let (input, output) = std::mem::take(&mut self.window);
-        let ratio = output as f64 / input as f64;
-        self.last_ratio = ratio;
-        let change = ratio / *self.baseline.get_or_insert(ratio.min(self.accepted_ratio));
-        let has_drifted = !(1.0 / DRIFT_FACTOR..DRIFT_FACTOR).contains(&change);
-        let ends_pause = ratio >= DRIFT_FACTOR * self.accepted_ratio
-            && self.all.len() <= UNPAUSED_DICTIONARIES_MAX;
-        if (has_drifted || self.input_bytes >= RETRAINING_BYTES)
-            && (ends_pause || self.last_used_ms >= self.pause_until_ms)
+        if self.phase == Phase::Compressing
+            && self.drift.record(measured, window_bytes, self.last_used_ms)
         {
             self.phase = Phase::Sampling;
         }
@@ -356,7 +323,6 @@ impl Samples {
         let (test_lens, lens) = self.lens.split_at(self.lens.len() / TEST_DIVISOR);
         let (test_bytes, bytes) = self.bytes.split_at(test_lens.iter().sum());
         os::unmap_large_blocks_when_freed();
-        let new = Codec::train(bytes, lens, memory_limit);
         let output_bytes = |codec: &Codec| {
             let (mut rest, mut payload) = (test_bytes, Vec::new());
             let compress = |len: &usize| {
@@ -365,8 +331,18 @@ impl Samples {
             };
             test_lens.iter().map(compress).sum::<usize>() as f64
         };
-        let (new_bytes, old_bytes) = (output_bytes(&new), old.map(output_bytes));
-        let (codec, bytes) = match old_bytes {
+        let candidates = dictionary_sizes(bytes.len(), memory_limit).map(|bytes_max| {
+            let codec = Codec::train(bytes, lens, bytes_max, memory_limit);
+            (output_bytes(&codec), codec)
+        });
+        let (new_bytes, new) = candidates
+            .reduce(
+                |small, large| {
+                    if large.0 < LARGE_IMPROVEMENT_MIN * small.0 { large } else { small }
+                },
+            )
+            .expect("there is a small size");
+        let (codec, bytes) = match old.map(output_bytes) {
             Some(old_bytes) if new_bytes >= IMPROVEMENT_MIN * old_bytes => (None, old_bytes),
             _ => (Some(new), new_bytes),
         };
