@@ -46,6 +46,11 @@ impl Synonyms {
         Ok(added)
     }
 
+    /// Returns the number of words.
+    pub fn count(&self) -> usize {
+        self.groups.size()
+    }
+
     /// Returns the groups of each word.
     pub fn groups(&self) -> BTreeMap<&[u8], Vec<&[u8]>> {
         let groups = self.groups.iter();

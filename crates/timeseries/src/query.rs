@@ -110,7 +110,7 @@ impl<'a> View<'a> {
                     return query.count;
                 }
             }
-            return total;
+            return total.min(query.count).max(total / 8);
         };
         let end = self.samples.last().map_or(0, |last| last.timestamp).min(*query.range.end());
         let start = self.samples.info(0).first_timestamp.max(*query.range.start());
@@ -183,7 +183,13 @@ impl<'a> View<'a> {
     }
 
     fn range(&self, query: &Query) -> RangeInclusive<u64> {
-        self.visible_from.max(*query.range.start())..=*query.range.end()
+        let (mut start, mut end) = (*query.range.start(), *query.range.end());
+        // Buckets depend on the limits of the range, even where no sample matches.
+        if let (Some(timestamps), None) = (&query.timestamps, &query.aggregation) {
+            start = timestamps.first().map_or(start, |first| start.max(*first));
+            end = timestamps.last().map_or(end, |last| end.min(*last));
+        }
+        self.visible_from.max(start)..=end
     }
 
     /// Returns the matching samples, in the order of the query.

@@ -112,7 +112,12 @@ pub fn combine(operation: BitOp, sources: &[&[u8]]) -> Vec<u8> {
     let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     let mut result = vec![0; len];
     let mut seen_twice = [0; BLOCK_BYTES];
-    for (index, block) in result.chunks_mut(BLOCK_BYTES).enumerate() {
+    // The result of AND is zero after its shortest source.
+    let combined_len = match operation {
+        BitOp::And => sources.iter().map(|source| source.len()).min().unwrap_or(0),
+        _ => len,
+    };
+    for (index, block) in result[..combined_len].chunks_mut(BLOCK_BYTES).enumerate() {
         let (start, end) = (index * BLOCK_BYTES, index * BLOCK_BYTES + block.len());
         let parts =
             sources.iter().map(|source| &source[source.len().min(start)..source.len().min(end)]);

@@ -121,7 +121,7 @@ fn layout(digits: &[u8], exponent: i32, text: &mut DoubleText) {
 /// only in `ZSCAN` of large sorted sets.
 pub fn format_general(value: f64) -> DoubleText {
     const PRECISION: usize = 17;
-    if !value.is_finite() || value == 0.0 {
+    if !value.is_finite() || value.abs() < 1e15 && value == value as i64 as f64 {
         return format_double(value);
     }
     let mut text = DoubleText { bytes: [0; TEXT_MAX], len: 0 };

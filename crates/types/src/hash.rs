@@ -25,7 +25,7 @@ use super::snapshot::{IncrementalSnapshot, SnapshotSink};
 use super::table::{self, Ref, hash_bytes};
 
 /// A write to an [`ExpiryPack`] searches it twice, so it has a lower limit than other listpacks.
-const EXPIRING_FIELDS_MAX: usize = 128;
+pub const EXPIRING_FIELDS_MAX: usize = 128;
 
 /// The limits up to which a hash stays a listpack (`hash-max-listpack-*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -178,6 +178,16 @@ impl Hash {
             Self::Table(fields) => fields,
             _ => unreachable!("converted above"),
         }
+    }
+
+    /// Returns the fields as an [`ExpiryPack`], if one has an expiry time and all fit. Their names
+    /// must be unique.
+    pub fn packed_with_expiry(fields: &[Item<'_>], limits: &HashLimits) -> Option<Self> {
+        let mut lens = fields.iter().map(|(name, value, _)| name.len().max(value.len()));
+        let fits = fields.len() <= limits.listpack_entries.min(EXPIRING_FIELDS_MAX)
+            && lens.all(|len| len <= limits.listpack_value.min(listpack::BYTES_MAX / 1024));
+        (fits && fields.iter().any(|it| it.2.is_some()))
+            .then(|| Self::Expiring(fields.iter().copied().collect()))
     }
 
     /// Converts a newly built table with expiry times to an [`ExpiryPack`] if it fits. That is

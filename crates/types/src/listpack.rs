@@ -435,6 +435,17 @@ impl Listpack {
         self.adjust_count(other.len() as isize);
     }
 
+    /// Copies up to `count` entries starting at `index`.
+    pub fn copy_range(&self, index: usize, count: usize) -> Listpack {
+        let mut part = Builder::new();
+        if let Some(start) = isize::try_from(index).ok().and_then(|index| self.seek(index)) {
+            let count = count.min(self.len() - index);
+            let end = self.seek((index + count) as isize).unwrap_or(self.end());
+            part.extend_encoded(&self.as_bytes()[start..end], count);
+        }
+        part.finish()
+    }
+
     /// Keeps the first `index` entries and returns the rest.
     pub fn split_off(&mut self, index: usize) -> Listpack {
         let Some(pos) = isize::try_from(index).ok().and_then(|index| self.seek(index)) else {

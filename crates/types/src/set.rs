@@ -329,6 +329,30 @@ impl Set {
         Some(member)
     }
 
+    /// Removes a uniformly random sample of up to `count` members, and passes them to `visit`.
+    pub fn pop_many(
+        &mut self,
+        mut count: usize,
+        rng: &mut impl RngCore,
+        mut visit: impl FnMut(&[u8]),
+    ) {
+        /// For more members, one pass over a listpack is faster than a search for each.
+        const SEARCHES_MAX: usize = 8;
+        let (Self::Listpack(pack), true) = (&*self, count > SEARCHES_MAX) else {
+            return (0..count).map_while(|_| self.pop(rng)).for_each(|member| visit(&member));
+        };
+        let mut kept = listpack::Builder::with_capacity(pack.bytes());
+        for (member, remaining) in pack.iter().zip((1..=pack.len()).rev()) {
+            if rng.random_range(0..remaining) < count {
+                count -= 1;
+                visit(member.bytes(&mut itoa::Buffer::new()));
+            } else {
+                kept.push_value(member);
+            }
+        }
+        *self = Self::Listpack(kept.finish());
+    }
+
     // --- rollback -------------------------------------------------------------------------------
 
     /// Starts recording undo information. Returns `false` for a small set, which the caller must
@@ -541,13 +565,19 @@ mod tests {
                     *drawn.entry(member.to_vec()).or_insert(0) += 1;
                 }
             }
-            let expected = 50.0 * (1.0 + (len / 10) as f64);
+            for _ in 0..len * 2 {
+                let add = |member: &[u8]| *drawn.entry(member.to_vec()).or_insert(0) += 1;
+                set.clone().pop_many(25, &mut rng, add);
+            }
+            let expected = 50.0 * (2.0 + (len / 10) as f64);
             let spread = 6.0 * expected.sqrt();
             for (member, times) in &drawn {
                 let deviation = (f64::from(*times) - expected).abs();
                 assert!(deviation < spread, "seed {seed}, {}: {member:?} {times}", set.encoding());
             }
             let (mut remaining, mut popped) = (set.clone(), BTreeSet::new());
+            remaining.pop_many(20, &mut rng, |member| assert!(popped.insert(member.to_vec())));
+            assert_eq!((popped.len(), remaining.len()), (20, len - 20));
             while let Some(member) = remaining.pop(&mut rng) {
                 assert!(popped.insert(member));
             }

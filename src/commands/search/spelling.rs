@@ -9,6 +9,7 @@ use super::options::CommonOptions;
 use super::query::{DIALECT, QUERY};
 use super::reply::write_double;
 use super::{INDEX, READ, error};
+use crate::commands::cost::PROBE_STEPS;
 use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Flags, Run};
 use crate::server::search::CatalogError;
 
@@ -178,8 +179,10 @@ fn dump_dictionary(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    attempt.leave_worker()?;
     let dictionary = attempt.catalog()?.dictionary(args.at(1));
+    if dictionary.size() > PROBE_STEPS {
+        attempt.leave_worker()?;
+    }
     reply.set(dictionary.size());
     dictionary.iter().for_each(|word| reply.bulk(word));
     Ok(())
@@ -197,8 +200,10 @@ fn dump_synonyms(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    attempt.leave_worker()?;
     let definition = attempt.find(args, args.at(1))?.ok_or(CatalogError::NoIndex)?.definition();
+    if definition.synonyms.count() > PROBE_STEPS {
+        attempt.leave_worker()?;
+    }
     let synonyms = definition.synonyms.groups();
     reply.map(synonyms.len());
     for (word, groups) in synonyms {

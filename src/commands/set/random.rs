@@ -113,11 +113,10 @@ fn spop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             popped.extend((is_logged && count.is_none()).then(|| member.to_vec()));
         }
     } else {
-        let mut rng = rand::rng();
-        for member in (0..pop_count).filter_map(|_| set.pop(&mut rng)) {
-            cx.reply.bulk(&member);
+        set.pop_many(pop_count, &mut rand::rng(), |member| {
+            cx.reply.bulk(member);
             popped.extend(is_logged.then(|| member.to_vec()));
-        }
+        });
     }
     cx.ks.record(&key, Change::elements(KeyEvent::Spop, pop_count, is_empty));
     if popped.is_empty() {

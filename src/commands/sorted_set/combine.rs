@@ -447,8 +447,10 @@ fn combine(
         }
         let is_in_all = |member| weighted[1..].iter().all(|(set, _)| set.has(member));
         let limit = if options.limit == 0 { usize::MAX } else { options.limit };
-        let common = weighted[0].0.members().map(is_in_all);
-        let count = count_up_to(common, limit, steps, cx.can_offload)?;
+        let count = match weighted[..] {
+            [(Source::Zset(only), _)] => only.len().min(limit),
+            _ => count_up_to(weighted[0].0.members().map(is_in_all), limit, steps, cx.can_offload)?,
+        };
         cx.reply.len_int(count);
         return Ok(());
     }

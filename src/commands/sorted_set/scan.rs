@@ -1,7 +1,7 @@
 //! ZSCAN.
 
 use tsubame_base::protocol::Args;
-use tsubame_types::double::{format_double, format_general};
+use tsubame_types::double::format_general;
 use tsubame_types::zset::Zset;
 
 use crate::commands::cost::offload_if_expensive;
@@ -41,22 +41,29 @@ fn zscan(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     let options = ScanArgs::parse(&args.from(3), AllowedOptions::NOSCORES)?;
-    let is_listpack = set.as_listpack().is_some();
     offload_if_expensive(options.count.min(set.len()), cx.can_offload)?;
     let mut items = scan_args::ScanItems::default();
-    let next = set.scan(cursor, options.count, |member, score| {
-        if !options.matches(member) {
-            return;
+    let mut add = |member: &[u8], score: &dyn Fn(&mut scan_args::ScanItems)| {
+        if options.matches(member) {
+            items.push(member);
+            if !options.noscores {
+                score(&mut items);
+            }
         }
-        items.push(member);
-        // Valkey and Redis return the stored text for a listpack, but format skiplist scores
-        // differently.
-        match options.noscores {
-            true => {}
-            false if is_listpack => items.push(format_double(score).as_bytes()),
-            false => items.push(format_general(score).as_bytes()),
+    };
+    // Valkey and Redis return the stored text for a listpack, but format skiplist scores
+    // differently.
+    let next = if let Some(pack) = set.as_listpack() {
+        for (member, score) in pack.pairs() {
+            let digits = &mut itoa::Buffer::new();
+            add(member.bytes(digits), &|it| it.push(score.bytes(&mut itoa::Buffer::new())));
         }
-    });
+        0
+    } else {
+        set.scan(cursor, options.count, |member, score| {
+            add(member, &|it| it.push(format_general(score).as_bytes()));
+        })
+    };
     items.write_reply(&mut cx.reply, next);
     Ok(())
 }

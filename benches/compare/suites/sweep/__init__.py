@@ -108,9 +108,14 @@ class Series:
         return (self.ratio(size) < min(1, self.ratio(first) / GROWTH_MAX)
                 and self.costs[size][0] > self.costs[first][0] * GROWTH_MAX)
 
+    @property
+    def is_comparable(self) -> bool:
+        """Otherwise the servers do different work, and only the growth is judged."""
+        has_member_ttls = self.variation.point.has_ttls and "%set" in self.workload.text
+        return not (self.workload.stand_in or has_member_ttls or self.variation.mode == "workers")
+
     def is_finding(self, size: int) -> bool:
-        is_comparable = not self.workload.stand_in and self.variation.mode != "workers"
-        return self.grows_at(size) or (is_comparable and self.ratio(size) < RATIO_MIN)
+        return self.grows_at(size) or (self.is_comparable and self.ratio(size) < RATIO_MIN)
 
 
 def run(session: Session) -> None:
@@ -245,7 +250,7 @@ def report(session: Session, measured: list[Series]) -> None:
             print(f"  {series.ratio(size):6.3f} {ours:10,.1f} µs {theirs:10,.1f} µs  "
                   f"{series.cell(size)} {exception(series, size)}".rstrip())
     cells = [(series, size) for series in measured for size in series.costs
-             if not series.workload.stand_in and series.variation.mode != "workers"]
+             if series.is_comparable]
     # The report shows only the worst cells.
     for series, size in sorted(cells, key=lambda it: it[0].ratio(it[1]))[:RECORDED_MAX]:
         names = session.tsubame.name, series.peer

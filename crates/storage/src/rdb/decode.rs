@@ -7,7 +7,8 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use smallvec::SmallVec;
-use tsubame_types::hash::{Hash, HashLimits, SetOutcome, Ttl};
+use tsubame_types::elements::Item;
+use tsubame_types::hash::{EXPIRING_FIELDS_MAX, Hash, HashLimits, SetOutcome, Ttl};
 use tsubame_types::intset::Intset;
 use tsubame_types::list::{End, List, ListLoader, NodeLimit};
 use tsubame_types::listpack::{Listpack, Value};
@@ -459,29 +460,34 @@ impl<'a> HashBuilder<'a> {
             return self.read_listpack(&decode_listpack(&reader.string()?)?);
         }
         let count = reader.length()?;
-        // A hash with field expiry times is built as a table, and packed at the end.
-        let expected = match kind {
-            RdbType::Hash => usize::try_from(count).unwrap_or(usize::MAX),
-            _ => usize::MAX,
-        };
-        self.hash.convert_for_size_hint(expected, 0, self.limits);
-        self.hash.reserve(reader.capacity_for(count));
-        let read = |fields: &Self| {
+        let capacity = reader.capacity_for(count);
+        let mut read = || {
             let mut expires_at_ms = match kind {
                 RdbType::HashTtls => read_relative_expiry(reader, min_expiry_ms)?,
                 RdbType::HashTtlsPreGa => Some(reader.length()?).filter(|at| *at > 0),
                 _ => None,
             };
             let (name, value) = (reader.string()?, reader.string()?);
-            fields.hash.prefetch(1, Some(&name));
             if kind == RdbType::HashExpiry {
                 expires_at_ms = match i64::from_le_bytes(reader.array()?) {
                     -1 => None,
                     at => Some(u64::try_from(at).map_err(|_| INVALID_EXPIRY)?),
                 }
             }
-            Ok((name, value, expires_at_ms))
+            Ok::<_, RdbError>((name, value, expires_at_ms))
         };
+        if kind != RdbType::Hash && count <= EXPIRING_FIELDS_MAX as u64 {
+            let fields = (0..count).map(|_| read()).collect::<Result<Vec<_>, _>>()?;
+            let fields = fields.iter().map(|it| (Value::Str(&it.0), Value::Str(&it.1), it.2));
+            return self.set_all(&Vec::from_iter(fields));
+        }
+        let expected = match kind {
+            RdbType::Hash => usize::try_from(count).unwrap_or(usize::MAX),
+            _ => usize::MAX,
+        };
+        self.hash.convert_for_size_hint(expected, 0, self.limits);
+        self.hash.reserve(capacity);
+        let read = |fields: &Self| read().inspect(|it| _ = fields.hash.prefetch(1, Some(&it.0)));
         insert_prefetched(count, self, read, |fields, (name, value, expires_at_ms)| {
             fields.add(&name, &value, expires_at_ms)
         })
@@ -489,17 +495,31 @@ impl<'a> HashBuilder<'a> {
 
     /// Reads triples of name, value and expiry time. A time of zero means no expiry.
     fn read_listpack(&mut self, pack: &Listpack) -> Result<(), RdbError> {
-        let mut values = pack.iter();
-        let (mut name_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let (mut values, mut fields) = (pack.iter(), Vec::with_capacity(pack.len() / 3));
         while let Some(name) = values.next() {
             let (Some(value), Some(Value::Int(at))) = (values.next(), values.next()) else {
                 return Err(RdbError::Malformed("truncated listpack"));
             };
             let expires_at_ms = u64::try_from(at).map_err(|_| INVALID_EXPIRY)?;
-            let (name, value) = (name.bytes(&mut name_digits), value.bytes(&mut value_digits));
-            self.add(name, value, Some(expires_at_ms).filter(|at| *at > 0))?;
+            fields.push((name, value, Some(expires_at_ms).filter(|at| *at > 0)));
         }
-        Ok(())
+        self.set_all(&fields)
+    }
+
+    /// Builds the whole hash. If it is small and no field has expired, that needs no table.
+    fn set_all(&mut self, fields: &[Item<'_>]) -> Result<(), RdbError> {
+        let is_kept = |at| (self.expiry_cutoff_ms.max(1)..=i64::MAX as u64).contains(&at);
+        if fields.iter().all(|it| it.2.is_none_or(is_kept))
+            && check_unique(fields.iter().map(|it| it.0)).is_ok()
+            && let Some(hash) = Hash::packed_with_expiry(fields, self.limits)
+        {
+            self.hash = hash;
+            return Ok(());
+        }
+        let (mut name_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
+        fields.iter().try_for_each(|(name, value, expires_at_ms)| {
+            self.add(name.bytes(&mut name_digits), value.bytes(&mut value_digits), *expires_at_ms)
+        })
     }
 
     fn add(

@@ -373,7 +373,8 @@ impl List {
         match &self.repr {
             _ if range.is_empty() => {}
             Repr::Packed(entries) => {
-                values.extend(entries.iter().take(range.end).skip(range.start))
+                let rest = NodeRef::Packed(entries).values_from(range.start);
+                values.extend(rest.take(range.len()));
             }
             Repr::Quicklist(nodes) => nodes.values(range, copies).for_each(|it| values.push(it)),
         }

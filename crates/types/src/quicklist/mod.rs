@@ -37,7 +37,7 @@ use self::pending::Pending;
 pub(super) use self::tiering::SearchStep;
 use self::undo::{ListSnapshot, UndoRecord};
 use crate::list::End;
-use crate::listpack::{self, Listpack, Needle, Value};
+use crate::listpack::{Listpack, Needle, Value};
 use crate::node_tiering::{NodeError, NodeLoader};
 use crate::table::prefetch_line;
 use crate::undo_log::UndoLog;
@@ -217,7 +217,8 @@ impl Quicklist {
         let mut copies = copies.0.iter();
         let nodes = nodes
             .filter_map(move |node| if node.is_compressed() { copies.next() } else { Some(node) });
-        nodes.flat_map(|node| node.as_ref().values()).skip(offset).take(range.len())
+        let offsets = std::iter::once(offset).chain(std::iter::repeat(0));
+        nodes.zip(offsets).flat_map(|(node, at)| node.as_ref().values_from(at)).take(range.len())
     }
 
     /// Returns the node and the offset of the first entry that matches, and loads that node.
@@ -372,7 +373,7 @@ impl Quicklist {
         self.begin_edit(node);
         match &mut self.nodes[node] {
             Node::Packed { entries, .. } if !large => {
-                let old = || copy_range(entries, offset, 1);
+                let old = || entries.copy_range(offset, 1);
                 self.undo_log.record(|| UndoRecord::EntriesReplaced {
                     node,
                     offset,
@@ -507,7 +508,7 @@ impl Quicklist {
             let in_node = remaining.min(self.nodes[node].len() - offset);
             self.begin_edit(node);
             if let Node::Packed { entries, .. } = &self.nodes[node] {
-                let old = || copy_range(entries, offset, in_node);
+                let old = || entries.copy_range(offset, in_node);
                 self.undo_log.record(|| UndoRecord::EntriesReplaced {
                     node,
                     offset,
@@ -603,7 +604,7 @@ impl Quicklist {
                     && let Some((span, found)) = find_span(entries, needle, max, from_tail)
                 {
                     let (offset, len) = (span.start, span.len() - found);
-                    let old = copy_range(entries, offset, span.len());
+                    let old = entries.copy_range(offset, span.len());
                     self.undo_log.record(|| UndoRecord::EntriesReplaced { node, offset, len, old });
                 }
                 let removed = entries.remove_matching(needle, max, from_tail);
@@ -660,14 +661,6 @@ impl Quicklist {
         }
         self.check_compression();
     }
-}
-
-/// Returns a copy of `len` entries starting at `offset`.
-fn copy_range(entries: &Listpack, offset: usize, len: usize) -> Listpack {
-    let mut part = listpack::Builder::new();
-    let start = entries.seek(offset as isize).expect("the offset is within the node");
-    entries.iter_from(start).take(len).for_each(|entry| part.push_value(entry));
-    part.finish()
 }
 
 /// Returns the range from the first to the last entry that [`Listpack::remove_matching`] would

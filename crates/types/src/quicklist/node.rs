@@ -50,8 +50,13 @@ impl<'a> NodeRef<'a> {
     }
 
     pub(crate) fn values(self) -> impl Iterator<Item = Value<'a>> {
+        self.values_from(0)
+    }
+
+    /// Returns the entries from `offset` on, which must be within the node.
+    pub(crate) fn values_from(self, offset: usize) -> impl Iterator<Item = Value<'a>> {
         let (packed, plain) = match self {
-            Self::Packed(entries) => (Some(entries.iter()), None),
+            Self::Packed(it) => (it.seek(offset as isize).map(|at| it.iter_from(at)), None),
             Self::Plain(value) => (None, Some(Value::Str(value))),
         };
         packed.into_iter().flatten().chain(plain)
