@@ -1,5 +1,5 @@
 #!/bin/sh
-# The entry point of the image. See docs/reference/docker.md.
+# The entry point of the image. See docs/docker.md.
 #
 # The names of the server in /usr/local/bin are links to this file too, so the server gives up root
 # however it is started.
