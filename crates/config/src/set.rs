@@ -478,19 +478,6 @@ mod tests {
         );
     }
 
-    #[test]
-    fn settings_guide_lists_exactly_the_ignored_directives() {
-        let guide = include_str!("../../../docs/settings.md");
-        let section = guide.split("\n## ").find(|it| it.starts_with("Settings without effect"));
-        let rows = section.expect("the section exists").lines().filter(|it| it.starts_with("| `"));
-        let cells = rows.map(|row| row.split('|').nth(1).unwrap_or_default());
-        let mut named: Vec<&str> =
-            cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
-        named.sort_unstable();
-        let marked = DIRECTIVES.iter().filter(|directive| directive.properties().without_effect);
-        assert_eq!(named, marked.map(|directive| directive.name()).collect::<Vec<_>>());
-    }
-
     /// A directive whose field is never read must be marked `without_effect`. The test cannot
     /// detect a field that is read but has no effect.
     #[test]

@@ -205,7 +205,7 @@ class Deployment:
         for node in self.primaries():
             self.site.wait(f"{node} evicts from the cache", lambda: cache_info(node)["evicted_keys"])
 
-    @task("reference/newer-commands")
+    @task("compatibility")
     def use_newer_commands(self) -> None:
         self.fleet.add([Publishing], self.endpoint())
 
