@@ -380,6 +380,8 @@ impl<C: Cell> Directive for Bound<C> {
             syntax: C::syntax(spec),
             default: C::default_text(spec),
             is_immutable: properties.immutable,
+            is_protected: properties.protected,
+            is_hidden: properties.hidden,
             has_effect: !properties.without_effect,
         }
     }

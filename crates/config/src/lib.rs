@@ -36,7 +36,7 @@ pub use database_limits::{DatabaseLimit, DatabaseLimits};
 pub use enums::*;
 pub use key_event::{KeyEvent, NotifyClass};
 pub use load::{Declarations, LoadError, ModuleDeclaration};
-pub use manual::{Description, Syntax, describe};
+pub use manual::{Description, Syntax, describe, describe_all};
 pub use memory::parse_memory;
 pub use rewrite::RewriteError;
 pub use set::{SetContext, SetError};

@@ -1,4 +1,4 @@
-//! Descriptions of directives for the man page and shell completions, derived from their
+//! Descriptions of directives for the man page, the book and shell completions, derived from their
 //! declarations.
 
 use super::table::DIRECTIVES;
@@ -52,13 +52,22 @@ pub struct Description {
     pub default: String,
     /// It can be set only in the configuration file or on the command line.
     pub is_immutable: bool,
+    /// `CONFIG SET` needs `enable-protected-configs`.
+    pub is_protected: bool,
+    /// `CONFIG GET` returns it only for its exact name.
+    pub is_hidden: bool,
     /// `false` if the directive is accepted but ignored.
     pub has_effect: bool,
 }
 
 /// Returns all directives that are not hidden, in alphabetical order.
 pub fn describe() -> impl Iterator<Item = Description> {
-    DIRECTIVES.iter().filter(|directive| !directive.properties().hidden).map(|it| it.describe())
+    describe_all().filter(|directive| !directive.is_hidden)
+}
+
+/// Returns all directives, in alphabetical order.
+pub fn describe_all() -> impl Iterator<Item = Description> {
+    DIRECTIVES.iter().map(|directive| directive.describe())
 }
 
 #[cfg(test)]
@@ -67,7 +76,7 @@ mod tests {
 
     #[test]
     fn every_directive_has_a_well_formed_doc_comment() {
-        for Description { name, summary, .. } in describe() {
+        for Description { name, summary, .. } in describe_all() {
             let is_sentence = summary.ends_with('.') && summary.matches('`').count() % 2 == 0;
             assert!(
                 is_sentence,

@@ -1,4 +1,7 @@
-//! Checks that the metadata in every command spec matches that of Valkey 9.1.
+//! Checks that the metadata in every command spec matches that of Valkey 9.1, and that the
+//! generated pages of the book are up to date.
+
+mod reference;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +77,7 @@ const NOT_IN_VALKEY: &[(&str, &str)] = &[
 ];
 
 fn reference_table() -> BTreeMap<String, Row> {
-    let mut lines = include_str!("data/commands-valkey-9.1.2.tsv").lines();
+    let mut lines = include_str!("../data/commands-valkey-9.1.2.tsv").lines();
     let columns: Vec<&str> = lines.next().expect("the table has a header").split('\t').collect();
     lines
         .map(|line| {
