@@ -162,6 +162,10 @@ class ReportTest(unittest.TestCase):
         results.add_cell("threads", "Queue", rounds(
             "throughput", **{"threads 1": [100, 120], "threads 2": [90, 108]}))
         results.save()
+        descriptions = mock.patch.dict(readme.DESCRIPTIONS, {
+            "Cities as hashes": "Records", "SET, depth 1": "Writes", "Query": "Searching"})
+        descriptions.start()
+        self.addCleanup(descriptions.stop)
         self.documents = report.documents(Results(self.path), Results(self.path))
 
     def test_row_has_the_result_against_the_stronger_peer(self):
@@ -174,13 +178,12 @@ class ReportTest(unittest.TestCase):
         self.assertIn("| Tsubame: 100 bytes | Valkey: 80.0 bytes | behind: 0.80", page)
         self.assertIn("| threads 2: 98.6/s | threads 1: 110/s | behind: 0.90", page)
         self.assertIn("Skipped: bullmq (no npm)", page)
-        self.assertIn("Cities as hashes (25% above Valkey).", summary)
-        self.assertNotIn("SET, depth 1", summary)
+        self.assertIn("* Records: 1.3 times the", summary)
+        self.assertNotIn("* Writes", summary)
 
     def test_ties_that_are_too_noisy_are_not_presented_as_equality(self):
-        for name in report.PAGE, report.README:
-            text = " ".join(self.documents[name].split())
-            self.assertIn("In 1 of the ties, the rounds were too few or too noisy", text)
+        text = " ".join(self.documents[report.PAGE].split())
+        self.assertIn("In 1 of the ties, the rounds were too few or too noisy", text)
 
     def test_write_lost_in_one_round_is_not_averaged_away(self):
         results = Results(self.path)
@@ -193,16 +196,16 @@ class ReportTest(unittest.TestCase):
             for suite, cell, _ in rows:
                 self.assertIn(cell, headline.CELLS[suite])
 
-    def test_default_run_renews_the_whole_summary(self):
-        for _, suite, cell, _ in readme.SUMMARY:
-            self.assertIn(cell, headline.CELLS[suite])
+    def test_readme_describes_the_largest_stored_losses(self):
+        for loss in readme.largest_losses(*report.read(ROOT)):
+            self.assertIn(loss.cell, readme.DESCRIPTIONS, "add it to report/readme.py")
 
     def test_summary_states_gains_and_losses(self):
         results = Results(self.path)
         for cell, ours in ("a", 1), ("b", 4):
             results.add_cell("breadth", cell, rounds("cpu_us", Tsubame=[ours], Valkey=[4]))
-        text = " ".join(" ".join(readme.summarize(results)).split())
-        self.assertIn("| 100 bytes | 80.0 bytes (Valkey) | 25% more |", text)
+        text = readme.summarize(results)
+        self.assertIn("ahead in 1 and behind in 1.", text)
         self.assertIn("50% less CPU time", text)
 
     def test_specialized_suite_is_dated_and_its_loss_is_in_the_readme(self):
@@ -211,7 +214,7 @@ class ReportTest(unittest.TestCase):
         reference.add_cell("search", "Query", rounds("throughput", Tsubame=[1, 1], Redis=[2, 2]))
         documents = report.documents(Results(self.path), reference)
         self.assertIn("Search\n\nMeasured on earlier at abc123.", documents[report.REFERENCE_PAGE])
-        self.assertIn("Query (50% below Redis)", documents[report.README])
+        self.assertIn("Searching: 0.5 times the throughput of Redis", documents[report.README])
         self.assertNotIn("Query", documents[report.PAGE])
 
     def test_main_page_has_only_the_last_default_run(self):

@@ -116,7 +116,7 @@ fn with_free_ports(script: &str) -> String {
 }
 
 /// Replaces complete numbers in a single pass, so a replacement is never replaced again.
-pub(crate) fn replace_numbers(text: &str, replacements: &BTreeMap<u16, u16>) -> String {
+fn replace_numbers(text: &str, replacements: &BTreeMap<u16, u16>) -> String {
     let is_digit = |c: char| c.is_ascii_digit();
     let mut replaced = String::new();
     for part in text.split_inclusive(|c| !is_digit(c)) {
@@ -145,7 +145,11 @@ fn peer_for(guide: &str) -> PathBuf {
 #[track_caller]
 fn check_guide(name: &str) {
     let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(name);
-    let guide = std::fs::read_to_string(guide).expect("the file should exist");
+    check_examples(name, &std::fs::read_to_string(guide).expect("the file should exist"));
+}
+
+#[track_caller]
+pub(super) fn check_examples(name: &str, guide: &str) {
     let dir = std::env::temp_dir().join(format!("tsubame-guide-{name}-{}", std::process::id()));
     let programs = dir.join("programs");
     std::fs::create_dir_all(&programs).expect("the temporary directory should be writable");
@@ -153,11 +157,11 @@ fn check_guide(name: &str) {
     link(Path::new(env!("CARGO_BIN_EXE_tsubame")), "tsubame")
         .expect("the symlink should be created");
     if guide.contains("\nvalkey-server ") {
-        link(&peer_for(&guide), "valkey-server").expect("the symlink should be created");
+        link(&peer_for(guide), "valkey-server").expect("the symlink should be created");
     }
     let path = std::env::var("PATH").unwrap_or_default();
     let session = Command::new("bash")
-        .args(["-c", &with_free_ports(&build_script(&guide))])
+        .args(["-c", &with_free_ports(&build_script(guide))])
         .env("PATH", format!("{}:{path}", programs.display()))
         .current_dir(&dir)
         .stdin(Stdio::null())
@@ -199,13 +203,16 @@ macro_rules! guides {
             unchecked.sort();
             let reference = [
                 "README.md",
+                "SUMMARY.md",
                 "benchmarks.md",
                 "compatibility.md",
                 // packaging/test.py checks these three.
                 "docker.md",
                 "haproxy.md",
                 "kubernetes.md",
+                "production.md",
                 "settings.md",
+                "troubleshooting.md",
             ];
             assert_eq!(unchecked, reference);
         }
