@@ -215,7 +215,7 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=2, help="number of units to run in parallel")
     parser.add_argument("--seconds", type=int, default=900, help="timeout per unit")
     parser.add_argument("--first-port", type=int, default=21_111, help="concurrent runs need different port ranges")
-    parser.add_argument("--table", action="store_true", help="print the results table for README.md")
+    parser.add_argument("--table", action="store_true", help="print the results table")
     default_cache = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "tsubame-tests"
     parser.add_argument("--cache", type=Path, default=Path(os.environ.get("TSUBAME_TEST_CACHE", default_cache)))
     options = parser.parse_args()

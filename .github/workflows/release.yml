@@ -58,6 +58,38 @@ jobs:
           path: target/packages
           if-no-files-found: error
 
+  # The job `test` is the part `suites`.
+  verify:
+    needs: linux
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [swarm, rehearsal]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # The rehearsal creates namespaces and mounts.
+    container:
+      image: docker.io/library/rust:1-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: apt-get update && apt-get install -y --no-install-recommends python3-pip python3-venv python3-dev redis-tools
+      - uses: actions/download-artifact@v6
+        with:
+          name: packages-ubuntu-24.04
+          path: target/packages
+      - run: scripts/release verify target/packages/*.tar.gz "$PART"
+        env:
+          PART: ${{ matrix.part }}
+
   macos:
     needs: check
     runs-on: macos-15
@@ -94,7 +126,7 @@ jobs:
   # The only job that can write to the repository and its packages. It compiles nothing.
   publish:
     if: github.event_name == 'push'
-    needs: [test, linux, macos, chart-and-crate]
+    needs: [test, linux, verify, macos, chart-and-crate]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     environment: release

@@ -4,6 +4,9 @@ on:
   push:
     branches: [main]
   pull_request:
+  # A new advisory needs no commit.
+  schedule:
+    - cron: "0 4 * * 1"
   workflow_call:
 
 permissions:
@@ -41,10 +44,10 @@ jobs:
       - id: list
         shell: bash
         run: |
-          suites=$(bash scripts/test --all --list | jq -Rnc '[inputs] - ["unit"]')
+          suites=$(bash scripts/test --all --list | jq -Rnc '[inputs] - ["unit"] + ["advisories"]')
           echo "suites=$suites" >>"$GITHUB_OUTPUT"
 
-  # One job for each other suite of `scripts/test --all`.
+  # One job for each other suite of `scripts/test --all`, and one for the dependency advisories.
   suite:
     needs: list-suites
     strategy:

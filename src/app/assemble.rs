@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use mio::{Poll, Registry, Waker};
 use tsubame_acl::Users;
-use tsubame_base::shard::{Barrier, EXECUTORS_PER_WORKER};
+use tsubame_base::shard::{Barrier, EXECUTORS_PER_WORKER, Handovers};
 use tsubame_base::sys::{LazyFree, share_retained_capacity};
 use tsubame_cluster::ClusterHandle;
 use tsubame_config::Config;
@@ -78,7 +78,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
         workers: Workers {
             mailboxes: registries().map(mailbox).collect::<Result<_, _>>()?,
             inputs: registries().map(input).collect::<Result<_, _>>()?,
-            handovers: AtomicU64::new(0),
+            handovers: Handovers::default(),
             stats: (0..threads).map(|_| Arc::new(WorkerStats::new(commands.all().len()))).collect(),
             latencies: commands.all().iter().map(|_| Default::default()).collect(),
             slot_stats: Default::default(),

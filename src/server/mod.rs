@@ -43,7 +43,7 @@ use crate::session::{
     REPLY_BUFFER_BYTES_MAX, WorkerMailbox,
 };
 use tsubame_acl::{RuleContext, Users};
-use tsubame_base::shard::{Barrier, WakeSet};
+use tsubame_base::shard::{Barrier, Handovers, WakeSet};
 use tsubame_base::sys::huge_pages::HugePagePolicy;
 use tsubame_base::sys::monotonic_ms;
 use tsubame_config::{AclPubsubDefault, ClientClass, Config};
@@ -162,7 +162,7 @@ pub struct Workers {
     pub mailboxes: Box<[WorkerMailbox]>,
     pub inputs: Box<[WorkerInput]>,
     /// The number of connections that one worker has passed to another.
-    pub handovers: AtomicU64,
+    pub handovers: Handovers,
     pub stats: Box<[Arc<WorkerStats>]>,
     /// The shared part of the latency histograms, by command ID.
     pub latencies: Box<[Histogram]>,

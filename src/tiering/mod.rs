@@ -1,7 +1,7 @@
 //! Opens the device of tiered storage, and runs the `tier` thread, which writes and defragments it.
 //!
 //! The workers choose the values to write (`dispatch/tiering/demotion.rs`) and read them back
-//! (`dispatch/cold_values.rs`). See `docs/internals/tiered-storage.md`.
+//! (`dispatch/tiering/cold_values.rs`). See `docs/internals/tiered-storage.md`.
 
 mod index;
 mod load;

@@ -9,6 +9,8 @@
 mod barrier;
 #[path = "../../crates/base/src/shard/block_handle.rs"]
 mod block_handle;
+#[path = "../../crates/base/src/shard/input_state.rs"]
+mod input_state;
 #[path = "../../crates/base/src/shard/latch.rs"]
 mod latch;
 #[path = "../../crates/base/src/shard/lock_table.rs"]

@@ -211,7 +211,6 @@ class Deployment:
 
     @task("change-feeds", warnings=logs.NEW_FEED)
     def add_feed(self) -> None:
-        """Follows the migration, because `tsubame import` refuses a target that has a feed."""
         self.configure_feed(Checkout.FEED)
         self.fleet.add([Checkout], self.endpoint())
 

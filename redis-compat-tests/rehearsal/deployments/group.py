@@ -90,7 +90,7 @@ class Group(Deployment):
                     f"the import failed:\n{log.read_text()[-1500:]}")
         old.discard()
 
-    @task("moving", "reference/moving", warnings=logs.MEMBER_SHUTDOWN)
+    @task("moving", warnings=logs.MEMBER_SHUTDOWN)
     def migrate_to_redis(self) -> None:
         self.remove_newer_applications()
         with self.fleet.stopped(self.endpoint):

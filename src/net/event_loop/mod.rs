@@ -218,7 +218,9 @@ impl EventLoop {
         let events_max =
             (ALL_EVENTS / self.executor.server.worker_count()).clamp(EVENTS_MIN, EVENTS_MAX);
         let mut readiness = Readiness::with_capacity(events_max);
-        self.input().probe.get_or_init(|| readiness.probe());
+        self.executor.server.workers.inputs[self.executor.worker_id]
+            .probe
+            .get_or_init(|| readiness.probe());
         let mut elapsed = Duration::ZERO;
         self.executor.stats.thread.set(os::thread_id().into());
         while !self.is_stopping {
@@ -459,12 +461,12 @@ impl EventLoop {
         }
         match message {
             Message::Accepted(socket) => {
-                self.finish_handover();
+                self.input().finish_handover();
                 self.register_conn(socket, None);
             }
             Message::Relayed(socket, relayed) => self.register_conn(socket, Some(*relayed)),
             Message::Migrated(conn) => {
-                self.finish_handover();
+                self.input().finish_handover();
                 self.adopt(conn.downcast().expect("a connection"));
             }
             Message::Retry => self.retry_all(),

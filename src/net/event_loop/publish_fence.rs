@@ -7,16 +7,17 @@
 //! waits for a connection that is itself waiting. See `docs/internals/pubsub.md`.
 
 use std::any::Any;
-use std::sync::atomic::{Ordering, fence};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
+use tsubame_base::shard::InputState;
 use tsubame_base::sys::os::{Readiness, have_events};
 use tsubame_storage::keyspace::NotifyClass;
 
 use super::EventLoop;
 use crate::net::conn::Conn;
+use crate::server::Server;
 use crate::server::command::{Command, Flags, Run, WaitReason};
-use crate::server::{Server, WorkerInput};
 use crate::session::{ConnId, Message};
 
 /// For how long an observation of the input stays valid, where that is good enough. Two such
@@ -105,8 +106,8 @@ impl Publishers {
 
 impl EventLoop {
     #[inline]
-    pub(super) fn input(&self) -> &WorkerInput {
-        &self.executor.server.workers.inputs[self.executor.worker_id]
+    pub(super) fn input(&self) -> &InputState {
+        &self.executor.server.workers.inputs[self.executor.worker_id].state
     }
 
     /// Discards the events of a wait, whose connections are now in the queue of ready ones.
@@ -118,16 +119,9 @@ impl EventLoop {
             false => 0,
         };
         if readiness.count() > 0 {
-            self.input().set_has_input(true);
             self.input().record_scan();
             readiness.clear();
         }
-    }
-
-    /// Takes a connection from [`Server::hand_over`].
-    pub(super) fn finish_handover(&self) {
-        self.input().set_has_input(true);
-        self.input().incoming.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Shows other workers whether connections have input that is not parsed yet.
@@ -199,14 +193,14 @@ impl EventLoop {
         let mut fence = PendingFence {
             conns: Vec::new(),
             started_at: now,
-            handovers: Some(self.executor.server.workers.handovers.load(Ordering::SeqCst)),
+            handovers: Some(self.executor.server.workers.handovers.count()),
             guard: Weak::new(),
         };
         // The poll orders this worker's own connections, as on a single thread.
         let is_behind = !is_finished
             || age_us(start) >= VALID_US
             || self.needs_continuation()
-            || self.input().incoming.load(Ordering::SeqCst) > 0;
+            || self.input().has_incoming();
         fence.guard = self.post_fence(is_behind);
         let has_passed = self.advance_fence(&mut fence);
         for (token, request) in requests {
@@ -253,7 +247,7 @@ impl EventLoop {
         if server.worker_count() > 1 {
             let others = || server.workers.inputs.iter().enumerate().filter(|(id, _)| *id != me);
             let have_events = have_events(others().map(|(_, input)| &input.selector));
-            fence(Ordering::SeqCst);
+            InputState::finish_poll_check();
             for ((worker, input), has_events) in others().zip(have_events) {
                 input.scans_needed(has_events).into_iter().for_each(|scans| post(worker, scans));
             }
@@ -269,7 +263,7 @@ impl EventLoop {
             return false;
         }
         std::sync::atomic::fence(Ordering::Acquire);
-        if fence.handovers.take().is_some_and(|it| it != handovers.load(Ordering::SeqCst)) {
+        if fence.handovers.take().is_some_and(|it| it != handovers.count()) {
             fence.guard = self.post_fence(true);
             return false;
         }

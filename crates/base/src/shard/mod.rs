@@ -11,6 +11,7 @@
 //!   costs the other workers one store and one load per batch.
 //! - [`LockTable`]: the key locks of long work, with a FIFO queue of waiters for each key.
 //! - [`Mailbox`]: a worker's message queue. A sender wakes the worker only if it is asleep.
+//! - [`InputState`]: shows a publisher whether another worker has unexamined input.
 //! - [`BlockHandle`]: decides which worker replies to a blocked client when several race to do so.
 //!
 //! With one worker, a latch costs one predictable branch.
@@ -25,6 +26,7 @@ mod atomic_slot_set;
 mod barrier;
 mod block_handle;
 mod held;
+mod input_state;
 mod latch;
 mod lock_table;
 mod mailbox;
@@ -34,6 +36,7 @@ pub use atomic_slot_set::AtomicSlotSet;
 pub use barrier::{Barrier, spin_wait};
 pub use block_handle::{BlockHandle, CancelOutcome};
 pub use held::{HeldLatches, ShardSet, Shards, WakeSet, prefetch_for_write};
+pub use input_state::{Handovers, InputState};
 pub use lock_table::{
     KeyspaceAccess, LockRequest, LockTable, LockTarget, LockWaker, OwnerKind, RequestId,
 };
