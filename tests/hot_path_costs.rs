@@ -2,7 +2,8 @@
 //!
 //! GET, INCR and SET of an existing key must not allocate. A pipeline of any depth must cost one
 //! read and one write. A command that selects little from a large value must not be offloaded or
-//! copy that value. Another test measures the memory of a large value's undo log.
+//! copy that value, and Callgrind counts its instructions. Another test measures the memory of a
+//! large value's undo log.
 //!
 //! This is a separate binary because it replaces the global allocator. The server runs in this
 //! process, and the test's own thread is exempt from the counts.
@@ -10,8 +11,10 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
+use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
@@ -468,6 +471,7 @@ fn selecting_little_from_a_large_value_costs_as_much_as_from_a_small_one() {
         "ARGREP array:@ - + MATCH ex LIMIT 5",
         "CF.COMPACT cuckoo:@",
         "TS.RANGE series:@ - + COUNT 1 AGGREGATION max 100",
+        "TS.RANGE series:@ - 100000 FILTER_BY_VALUE 0 50 COUNT 5",
     ] {
         assert!(!is_offloaded(command), "{command}");
     }
@@ -610,4 +614,118 @@ fn undo_log_memory_is_proportional_and_freed_on_commit() {
             assert!(expected.contains(&freed), "{kind:?}: {freed} bytes for {changes} changes");
         }
     }
+}
+
+#[test]
+fn small_collections_are_not_built_or_emptied_one_element_at_a_time() {
+    let stream = &mut *lock_server();
+    fill(stream, 120, "redis.call('HSETEX', 'packed:h', 'EX', 9999, 'FIELDS', 1, 'f' .. i, 'v')");
+    fill(stream, 120, "redis.call('SADD', 'packed:s', 'm' .. i)");
+    let restore = "redis.call('RESTORE', KEYS[1], 0, redis.call('DUMP', KEYS[1]), 'REPLACE')";
+    let allocations = increase(&ALLOCATIONS, || call(stream, &["EVAL", restore, "1", "packed:h"]));
+    assert!(allocations < 100, "RESTORE: {allocations} allocations");
+    let allocations = increase(&ALLOCATIONS, || {
+        run(stream, "COPY packed:s popped REPLACE");
+        run(stream, "SPOP popped 100");
+    });
+    assert!(allocations < 50, "SPOP: {allocations} allocations");
+}
+
+/// Counts the instructions of a server under Callgrind, for the loops that allocate nothing.
+struct CountedServer {
+    server: support::Server,
+    client: support::Client,
+    dumps: usize,
+}
+
+impl CountedServer {
+    /// Restarts `server` with its data. Callgrind writes a file whenever `LOLWUT` starts.
+    fn restart(mut server: support::Server, options: &[&str]) -> Self {
+        let (valgrind, binary) = (support::program("valgrind"), support::Server::binary());
+        let script = format!(
+            "#!/bin/sh\nexec {valgrind:?} -q --tool=callgrind --callgrind-out-file=counts \
+             --dump-before=tsubame::commands::server::lolwut::lolwut {binary:?} \"$@\"\n"
+        );
+        let launcher = server.dir().join("counted");
+        std::fs::write(&launcher, script).expect("the directory is writable");
+        std::fs::set_permissions(&launcher, Permissions::from_mode(0o755)).expect("it exists");
+        assert_eq!(server.client().call(&["SAVE"]).to_string(), "+OK");
+        server.kill();
+        server.start_again_as(launcher, options);
+        Self { client: server.client(), server, dumps: 0 }
+    }
+
+    /// Returns the instructions since the last call.
+    fn take_count(&mut self) -> u64 {
+        self.client.call(&["LOLWUT", "VERSION", "1"]);
+        self.dumps += 1;
+        let file = self.server.dir().join(format!("counts.{}", self.dumps));
+        let text = std::fs::read_to_string(file).expect("Callgrind has written the counts");
+        let count = text.lines().find_map(|line| line.strip_prefix("summary: ")?.parse().ok());
+        count.expect("the file has a summary")
+    }
+
+    /// Returns the lowest count for commands that are separated by semicolons, which omits cron ticks.
+    fn instructions(&mut self, commands: &str) -> u64 {
+        self.take_count();
+        let mut count = || {
+            for line in commands.split("; ") {
+                let reply = self.client.call(&Vec::from_iter(line.split(' '))).to_string();
+                assert!(!reply.starts_with('-'), "{line}: {reply}");
+            }
+            self.take_count()
+        };
+        (0..5).map(|_| count()).min().expect("there are several runs")
+    }
+}
+
+#[test]
+#[ignore = "needs valgrind"]
+fn instructions_do_not_grow_with_the_value() {
+    let _exclusive = lock_server();
+    let options = "--threads 2 --hz 1 --stream-node-max-entries 2 --string-compression no";
+    let options = Vec::from_iter(options.split(' '));
+    let server = support::Server::start(&options);
+    let fill = "redis.call('SELECT', ARGV[1])
+        redis.call('XGROUP', 'CREATE', 'pending', 'g', 0, 'MKSTREAM')
+        redis.call('XGROUP', 'CREATE', 'consumers', 'g', 0, 'MKSTREAM')
+        for i = 1, tonumber(ARGV[2]) do
+            redis.call('XADD', 'pending', i .. '-0', 'field', i)
+            redis.call('XGROUP', 'CREATECONSUMER', 'consumers', 'g', i)
+            redis.call('ZADD', 'zset', i, i)
+            redis.call('SET', i, 'short')
+            redis.call('APPEND', 'long', 'x')
+            for t = 4 * i, 4 * i + 3 do redis.call('TS.ADD', 'series', t, t) end
+        end
+        redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', 'pending', '>')";
+    for (db, len) in [("0", "600"), ("1", "20000")] {
+        let reply = server.client().call(&["EVAL", fill, "0", db, len]).to_string();
+        assert!(!reply.starts_with('-'), "{reply}");
+    }
+    let mut server = CountedServer::restart(server, &options);
+    let bitop = format!("BITOP AND result long{}", " 1".repeat(200));
+    let growing = [
+        "MEMORY USAGE pending",
+        "MEMORY USAGE consumers",
+        "XINFO STREAM pending",
+        "XINFO STREAM consumers",
+        "XGROUP CREATECONSUMER pending g new; XGROUP DELCONSUMER pending g new",
+        "RANDOMKEY",
+        "ZINTERCARD 1 zset",
+        "TS.RANGE series - + FILTER_BY_TS 50",
+        &bitop,
+        // This one is linear, which shows that the counts reveal growth.
+        "MEMORY USAGE pending SAMPLES 0",
+    ]
+    .into_iter()
+    .filter(|commands| {
+        // Background work can add to a count.
+        (0..3).all(|_| {
+            let [small, large] =
+                [0, 1].map(|db| server.instructions(&format!("SELECT {db}; {commands}")));
+            eprintln!("{commands:.40}: {small} and {large} instructions");
+            large > 2 * small
+        })
+    });
+    assert_eq!(Vec::from_iter(growing), ["MEMORY USAGE pending SAMPLES 0"]);
 }

@@ -31,7 +31,7 @@ def main() -> int:
     else:
         prepare(options, results)
     print(f"{results.passed} passed, {results.failed} failed, {results.skipped} skipped")
-    return 1 if results.failed else 0
+    return 1 if results.failed or (options.strict and results.skipped) else 0
 
 
 def parse_options() -> argparse.Namespace:
@@ -48,6 +48,7 @@ def parse_options() -> argparse.Namespace:
     add("--minutes", type=float, default=0, metavar="N",
         help="the minimum duration for each deployment (default: performs each task once)")
     add("--small", action="store_true", help="less data and load, for a debug binary")
+    add("--strict", action="store_true", help="fails if anything is skipped")
     add("--seed", type=int, default=random.randrange(2**32))
     add("--only", default="", metavar="REGEX", help="selects the tasks between the two migrations")
     add("--prepared", choices=["mounts", "no-mounts"], help=argparse.SUPPRESS)

@@ -46,9 +46,9 @@ impl Synonyms {
         Ok(added)
     }
 
-    /// Returns the number of words.
-    pub fn count(&self) -> usize {
-        self.groups.size()
+    /// Returns the approximate memory in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Returns the groups of each word.

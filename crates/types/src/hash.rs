@@ -180,8 +180,8 @@ impl Hash {
         }
     }
 
-    /// Returns the fields as an [`ExpiryPack`], if one has an expiry time and all fit. Their names
-    /// must be unique.
+    /// Returns the fields as an [`ExpiryPack`], if one has an expiry time and all fit. The caller
+    /// must discard it unless their names are unique.
     pub fn packed_with_expiry(fields: &[Item<'_>], limits: &HashLimits) -> Option<Self> {
         let mut lens = fields.iter().map(|(name, value, _)| name.len().max(value.len()));
         let fits = fields.len() <= limits.listpack_entries.min(EXPIRING_FIELDS_MAX)

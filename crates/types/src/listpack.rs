@@ -397,10 +397,18 @@ impl Listpack {
     /// Removes up to `count` entries starting at `index`, which counts from the tail if negative.
     /// Returns the number removed.
     pub fn remove_range(&mut self, index: isize, count: usize) -> usize {
-        match self.seek(index) {
-            Some(pos) if count > 0 => self.remove_at(pos, count),
-            _ => 0,
+        let Some(pos) = self.seek(index).filter(|_| count > 0) else { return 0 };
+        let stored_count = self.stored_count();
+        let remaining = match index {
+            _ if stored_count == COUNT_UNKNOWN => return self.remove_at(pos, count),
+            0.. => usize::from(stored_count) - index as usize,
+            _ => index.unsigned_abs(),
+        };
+        if count < remaining {
+            return self.remove_at(pos, count);
         }
+        self.remove_bytes(pos..self.end(), remaining);
+        remaining
     }
 
     /// Removes at most `max` matching entries, searching from the head or the tail. Returns the

@@ -61,8 +61,7 @@ fn compress_with<const N: usize>(input: &[u8], out: &mut Vec<u8>, end_max: usize
         if out.len() + at - literals > end_max {
             return false;
         }
-        let ahead = input[at..].iter().zip(&input[candidate..]).take(MATCH_MAX);
-        let len = ahead.take_while(|(a, b)| a == b).count();
+        let len = common_len(&input[at..input.len().min(at + MATCH_MAX)], &input[candidate..]);
         write_literals(&input[literals..at], out);
         write_match(distance - 1, len - 2, out);
         at += len;
@@ -77,6 +76,20 @@ fn compress_with<const N: usize>(input: &[u8], out: &mut Vec<u8>, end_max: usize
     }
     write_literals(&input[literals..], out);
     out.len() <= end_max
+}
+
+/// Returns the length of the common prefix.
+#[inline]
+fn common_len(a: &[u8], b: &[u8]) -> usize {
+    let mut len = 0;
+    for (a, b) in a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0) {
+        let difference = u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b);
+        if difference != 0 {
+            return len + difference.trailing_zeros() as usize / 8;
+        }
+        len += 8;
+    }
+    len + a[len..].iter().zip(&b[len..]).take_while(|(a, b)| a == b).count()
 }
 
 fn write_literals(literals: &[u8], out: &mut Vec<u8>) {

@@ -417,6 +417,7 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let mut options = SortOptions::parse(cx, args)?;
     let (key, limit, is_script) = (cx.ks.key(args.at(1)), node_limit(cx), cx.ks.is_script);
     let (loader, cutoff_ms) = (&mut cx.node_loader(), cx.ks.expiry_cutoff_ms());
+    cx.ks.expand_hot_nodes(&key);
     let found = match cx.ks.read_entry(&key).map(|found| found.obj()) {
         None => None,
         Some(Some(obj @ (Obj::List(_) | Obj::Set(_) | Obj::Zset(_)))) => Some(obj),

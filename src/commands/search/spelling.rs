@@ -9,9 +9,12 @@ use super::options::CommonOptions;
 use super::query::{DIALECT, QUERY};
 use super::reply::write_double;
 use super::{INDEX, READ, error};
-use crate::commands::cost::PROBE_STEPS;
 use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Flags, Run};
 use crate::server::search::CatalogError;
+
+/// A longer list of words is written on a thread pool. Each word counts with an overhead.
+const WORKER_DUMP_BYTES_MAX: usize = 128 << 10;
+const DUMPED_WORD_BYTES: usize = 64;
 
 const DICTIONARY: Arg = Arg::string("dictionary");
 const TERMS: Arg = Arg::string("term").multiple();
@@ -180,7 +183,10 @@ fn dump_dictionary(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let dictionary = attempt.catalog()?.dictionary(args.at(1));
-    if dictionary.size() > PROBE_STEPS {
+    let lens = dictionary.iter().map(|word| DUMPED_WORD_BYTES + word.len());
+    if lens.take(WORKER_DUMP_BYTES_MAX / DUMPED_WORD_BYTES + 1).sum::<usize>()
+        > WORKER_DUMP_BYTES_MAX
+    {
         attempt.leave_worker()?;
     }
     reply.set(dictionary.size());
@@ -201,7 +207,7 @@ fn dump_synonyms(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let definition = attempt.find(args, args.at(1))?.ok_or(CatalogError::NoIndex)?.definition();
-    if definition.synonyms.count() > PROBE_STEPS {
+    if definition.synonyms.bytes() > WORKER_DUMP_BYTES_MAX {
         attempt.leave_worker()?;
     }
     let synonyms = definition.synonyms.groups();

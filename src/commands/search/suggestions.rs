@@ -30,7 +30,7 @@ pub static TYPE: TypeDescriptor =
 const LARGE_BYTES: usize = 64 << 10;
 
 /// A completion examines this many entries to decide whether it is expensive.
-const CHEAP_ENTRIES: usize = 1000;
+const CHEAP_ENTRIES: usize = 4000;
 
 const KEY: Arg = Arg::key("key");
 const TEXT: Arg = Arg::string("string");

@@ -27,6 +27,8 @@ RATIO_MIN = 0.5
 GROWTH_MAX = 4
 # The CPU time of a round. A series with a finding is repeated with longer rounds.
 ROUND_SECONDS, REPEATED_ROUND_SECONDS = 0.001, 0.005
+# A finding counts if it is confirmed this often, each time after a pause.
+CONFIRMATIONS, CONFIRMATION_PAUSE_SECONDS = 3, 1
 # A command that takes this long gets one round instead of two, unless it is repeated.
 SLOW_SECONDS = 0.003
 # After this time without use, Tsubame has compressed the values.
@@ -200,12 +202,25 @@ def run_series(session: Session, targets: list[Target], selected: list[Series]) 
         for series in due:
             with session.reporting_failure(f"sweep: {series.cell(size)}"):
                 measure(targets, series, size)
+        # Background work for the values of earlier workloads can last for seconds.
+        for _ in range(CONFIRMATIONS):
+            due_again = [it for it in due if size in it.costs and it.is_finding(size)
+                         and not exception(it, size)]
+            time.sleep(session.seconds(CONFIRMATION_PAUSE_SECONDS) if due_again else 0)
+            for series in due_again:
+                with session.reporting_failure(f"sweep: {series.cell(size)}"):
+                    measure(targets, series, size, is_confirmation=True)
+        with TABLE.open("a", encoding="utf-8") as table:
+            for series in (it for it in due if size in it.costs):
+                print(series.workload.text, series.variation.name, size,
+                      *(f"{cost:.2f}" for cost in series.costs[size]), f"{series.ratio(size):.3f}",
+                      sep="\t", file=table)
         names = ", ".join(dict.fromkeys(series.variation.name for series in due))
         print(f"  {names}; size {size:,}; {len(due)} workloads beside {targets[1].server.name}: "
               f"{time.monotonic() - started:.0f} s", flush=True)
 
 
-def measure(targets: list[Target], series: Series, size: int) -> None:
+def measure(targets: list[Target], series: Series, size: int, is_confirmation=False) -> None:
     def lower(probe: Probe, cost: float, seconds: float) -> float:
         return min(cost, probe.measure(seconds))
 
@@ -220,15 +235,14 @@ def measure(targets: list[Target], series: Series, size: int) -> None:
                      for probe, cost in zip(probes, costs)]
         series.costs[size], series.peer = tuple(costs), targets[1].server.name
         # The clock of a thread that the host has preempted lags, so a minimum can be too low.
-        for _ in range(2):
-            if series.is_finding(size):
-                rounds = [[probe.measure(REPEATED_ROUND_SECONDS) for probe in probes]
-                          for _ in range(3)]
-                series.costs[size] = tuple(map(statistics.median, zip(*rounds)))
-    ours, theirs = series.costs[size]
-    with TABLE.open("a", encoding="utf-8") as table:
-        print(series.workload.text, series.variation.name, size, f"{ours:.2f}", f"{theirs:.2f}",
-              f"{series.ratio(size):.3f}", sep="\t", file=table)
+        if is_confirmation or series.is_finding(size):
+            rounds = [[probe.measure(REPEATED_ROUND_SECONDS) for probe in probes]
+                      for _ in range(5 if is_confirmation else 3)]
+            series.costs[size] = tuple(map(statistics.median, zip(*rounds)))
+    # The growth also depends on the measurement of the first size.
+    first = min(series.costs)
+    if is_confirmation and size != first and series.variation.unit != "other keys":
+        measure(targets, series, first, is_confirmation)
 
 
 def report(session: Session, measured: list[Series]) -> None:

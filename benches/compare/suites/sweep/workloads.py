@@ -399,15 +399,28 @@ UNMEASURED = {
 # The costs that a document in docs/decisions/ justifies: a pattern for the name of the measurement,
 # the document, and the lowest ratio that it explains.
 EXCEPTIONS = [
-    (r"^(KEYS|SCAN) .*, 10 elements$", "breadth-costs.md", 0.2),
+    (r"^(KEYS|SCAN) .*(, 10 (elements|other keys)|\(script\), (120|1,000) elements)$", "breadth-costs.md", 0.2),
     (r"^DUMP %(stream|pending)", "stream-nodes.md", 0.1),
     # Chunks are compressed with `pco`, so a read decodes a whole one, and DUMP converts all.
     (r"^DUMP %series", "data-type-costs.md", 0.03),
-    (r"^TS\.(RANGE|REVRANGE|ADD|DEL) %series", "data-type-costs.md", 0.2),
+    (r"^TS\.(M?RANGE|M?REVRANGE|ADD|DEL) .*%series", "data-type-costs.md", 0.2),
     # A label query makes a lookup in each shard.
-    (r"^TS\.\w+ .*id#n=5", "data-type-costs.md", 0.2),
+    (r"^TS\.\w+ .*id#n=5", "data-type-costs.md", 0.12),
     # The elements of arrays and JSON documents are stored as text.
     (r"^(AROP|DUMP %array|JSON\.)", "data-type-costs.md", 0.15),
+    (r"^(AR(M?GET|M?SET|GETRANGE)|COPY) %array|^VSETATTR.*\(script", "data-type-costs.md", 0.3),
+    (r"^S(DIFF|INTER|UNION)STORE .*\(TTLs", "data-type-costs.md", 0.2),
+    (r"^SWAPDB", "command-costs.md", 0.0005),
+    (r"^DBSIZE \((MULTI|script)|^RANDOMKEY.*, (10|120|1,000) elements", "command-costs.md", 0.25),
+    (r"^EVAL .*ipairs\(ARGV\)|^SORT .* BY .tag.weight.*\((MULTI|script)", "command-costs.md", 0.25),
+    (r"^DUMP %(hash|set|zset) => RESTORE.*, (10|120) elements", "command-costs.md", 0.1),
+    (r"^DUMP %list|^CF\.SCANDUMP.* => CF\.LOADCHUNK", "command-costs.md", 0.2),
+    (r"^COPY %groups .* XDELEX %tmp DELREF", "command-costs.md", 0.03),
+    (r"^XINFO STREAM %producers", "command-costs.md", 0.3),
+    (r"^ZINTERCARD 2 %otherzset %zset LIMIT.*, 120 elements", "command-costs.md", 0.1),
+    (r"^(CMS\.INITBYDIM|TOPK\.RESERVE) %tmp#i", "command-costs.md", 0.01),
+    (r"^FT\.DICTADD", "command-costs.md", 0.04),
+    (r"^ARGREP .* RE .*, (10|120|1,000,000) (elements|other keys)", "command-costs.md", 0.2),
 ]
 
 

@@ -137,9 +137,7 @@ mod model {
             });
             match worker.scans_needed() {
                 None => assert!(worker.has_subscribed.load(Ordering::Relaxed)),
-                // A fence of 0 scans still waits until the worker has examined what it has read.
-                Some(0) => assert!(!worker.poll.load(Ordering::Relaxed)),
-                Some(_) => {}
+                Some(scans) => assert!(scans >= 1),
             }
             thread.join().expect("no panic");
         });

@@ -50,7 +50,7 @@ pub(super) fn dictionary_sizes(
 ) -> impl Iterator<Item = usize> {
     let affordable = match memory_limit {
         0 => LARGE_BYTES_MAX,
-        // The tables of level 1 are too small for a large dictionary.
+        // A large dictionary needs the tables of level 3.
         1..LEVEL_3_LIMIT_BYTES_MIN => 0,
         _ => (memory_limit / 64).min(LARGE_BYTES_MAX as u64) as usize,
     };
@@ -122,7 +122,9 @@ impl Codec {
 
     /// Returns `None` if the dictionary is not valid for compression.
     pub(super) fn new(dictionary: Arc<Dictionary>, memory_limit: u64) -> Option<Self> {
-        let level = if (1..LEVEL_3_LIMIT_BYTES_MIN).contains(&memory_limit) { 1 } else { 3 };
+        let is_small = dictionary.prepared.content().len() <= SMALL_BYTES_MAX;
+        let level =
+            if is_small && (1..LEVEL_3_LIMIT_BYTES_MIN).contains(&memory_limit) { 1 } else { 3 };
         Some(Self {
             prepared: CDict::try_create(dictionary.prepared.content(), level)?,
             dictionary,

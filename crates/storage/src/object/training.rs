@@ -208,13 +208,19 @@ impl Dictionaries {
         self.state.lock().clear();
     }
 
-    /// Returns the `count_max` dictionaries that save most memory. The newest comes last.
-    pub(crate) fn in_use(&self, count_max: usize) -> Vec<Arc<Dictionary>> {
+    /// Returns the dictionaries that save most memory, up to this number and total size. The newest
+    /// comes last.
+    pub(crate) fn in_use(&self, count_max: usize, bytes_max: usize) -> Vec<Arc<Dictionary>> {
         let all = Vec::from_iter(self.state.lock().all.iter().filter_map(Weak::upgrade));
         let used = all.into_iter().enumerate().filter(|it| it.1.values.load(Ordering::Relaxed) > 0);
         let mut used = Vec::from_iter(used);
         used.sort_by_cached_key(|it| Reverse(it.1.saved_bytes.load(Ordering::Relaxed)));
         used.truncate(count_max);
+        let mut bytes = 0;
+        used.retain(|(_, dictionary)| {
+            bytes += dictionary.prepared.content().len();
+            bytes <= bytes_max
+        });
         used.sort_by_key(|(age, _)| *age);
         used.into_iter().map(|(_, dictionary)| dictionary).collect()
     }

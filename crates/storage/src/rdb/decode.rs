@@ -479,7 +479,7 @@ impl<'a> HashBuilder<'a> {
         if kind != RdbType::Hash && count <= EXPIRING_FIELDS_MAX as u64 {
             let fields = (0..count).map(|_| read()).collect::<Result<Vec<_>, _>>()?;
             let fields = fields.iter().map(|it| (Value::Str(&it.0), Value::Str(&it.1), it.2));
-            return self.set_all(&Vec::from_iter(fields));
+            return self.add_all(&Vec::from_iter(fields));
         }
         let expected = match kind {
             RdbType::Hash => usize::try_from(count).unwrap_or(usize::MAX),
@@ -495,26 +495,30 @@ impl<'a> HashBuilder<'a> {
 
     /// Reads triples of name, value and expiry time. A time of zero means no expiry.
     fn read_listpack(&mut self, pack: &Listpack) -> Result<(), RdbError> {
-        let (mut values, mut fields) = (pack.iter(), Vec::with_capacity(pack.len() / 3));
+        let (mut values, mut fields) = (pack.iter(), Vec::new());
         while let Some(name) = values.next() {
             let (Some(value), Some(Value::Int(at))) = (values.next(), values.next()) else {
                 return Err(RdbError::Malformed("truncated listpack"));
             };
             let expires_at_ms = u64::try_from(at).map_err(|_| INVALID_EXPIRY)?;
             fields.push((name, value, Some(expires_at_ms).filter(|at| *at > 0)));
+            if fields.len() > EXPIRING_FIELDS_MAX {
+                self.add_all(&fields)?;
+                fields.clear();
+            }
         }
-        self.set_all(&fields)
+        self.add_all(&fields)
     }
 
-    /// Builds the whole hash. If it is small and no field has expired, that needs no table.
-    fn set_all(&mut self, fields: &[Item<'_>]) -> Result<(), RdbError> {
+    /// If these fields are a whole small hash, and none has expired, this builds no table.
+    fn add_all(&mut self, fields: &[Item<'_>]) -> Result<(), RdbError> {
         let is_kept = |at| (self.expiry_cutoff_ms.max(1)..=i64::MAX as u64).contains(&at);
-        if fields.iter().all(|it| it.2.is_none_or(is_kept))
-            && check_unique(fields.iter().map(|it| it.0)).is_ok()
+        if self.hash.is_empty()
+            && fields.iter().all(|it| it.2.is_none_or(is_kept))
             && let Some(hash) = Hash::packed_with_expiry(fields, self.limits)
         {
             self.hash = hash;
-            return Ok(());
+            return check_unique(fields.iter().map(|it| it.0));
         }
         let (mut name_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
         fields.iter().try_for_each(|(name, value, expires_at_ms)| {

@@ -12,8 +12,9 @@ use super::error::RdbError;
 use crate::extension::RdbExtension;
 use crate::object::{Dictionaries, Dictionary, RestoredDictionaries, TEMPLATES_MAX, Template};
 
-/// Each one costs a load 0.6 MB, and some time for each value.
+/// Each one costs a load some time for each value, and up to ten times its size in memory.
 const DICTIONARIES_MAX: usize = 64;
+const DICTIONARIES_BYTES_MAX: usize = 8 << 20;
 
 /// What the values of a snapshot share. It keeps all of that allocated.
 #[derive(Default)]
@@ -29,7 +30,8 @@ impl SharedData {
         let mut templates = if has_templates { Template::all() } else { Vec::new() };
         templates.sort_unstable_by_key(Arc::as_ptr);
         Self {
-            dictionaries: dictionaries.map_or(Vec::new(), |it| it.in_use(DICTIONARIES_MAX)),
+            dictionaries: dictionaries
+                .map_or(Vec::new(), |it| it.in_use(DICTIONARIES_MAX, DICTIONARIES_BYTES_MAX)),
             templates: templates.into_iter().map(|it| (it, 0)).collect(),
         }
     }
