@@ -126,6 +126,8 @@ VALUES = {
     "disjoint": lambda key, n: batches(("SADD", key), ((f"{key}:{i}",) for i in range(60 * n))),
     "intset": collection("SADD", lambda i, n: (i,)),
     "zset": collection("ZADD", lambda i, _: (i, member(i))),
+    # In Redis, SORT converts a listpack to a skiplist, which would change other workloads.
+    "sortedzset": collection("ZADD", lambda i, _: (i, member(i))),
     "otherzset": collection("ZADD", lambda i, n: (i, member(i + n // 2))),
     "lex": collection("ZADD", lambda i, _: (0, member(i))),
     "geo": collection("GEOADD", lambda i, _: (10 + i % 317 / 100, 50 + i // 317 / 100, member(i))),

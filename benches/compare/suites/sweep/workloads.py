@@ -100,8 +100,8 @@ CLUSTER <COUNTKEYSINSLOT 8338|GETKEYSINSLOT 8338 5>
 <SORT|SORT_RO> %numbers <|LIMIT 0 5>
 SORT %numbers DESC LIMIT #h 5
 SORT %numbers STORE %tmp
-SORT %<list|set|zset> <ALPHA|BY nosort|BY nosort DESC> LIMIT 0 5
-SORT %<list|zset> BY nosort LIMIT #h 5
+SORT %<list|set|sortedzset> <ALPHA|BY nosort|BY nosort DESC> LIMIT 0 5
+SORT %<list|sortedzset> BY nosort LIMIT #h 5
 SORT %numbers <BY {tag}weight*|GET {tag}name*> LIMIT 0 5
 
 LLEN %list
@@ -405,7 +405,7 @@ EXCEPTIONS = [
     (r"^DUMP %series", "data-type-costs.md", 0.03),
     (r"^TS\.(M?RANGE|M?REVRANGE|ADD|DEL) .*%series", "data-type-costs.md", 0.2),
     # A label query makes a lookup in each shard.
-    (r"^TS\.\w+ .*id#n=5", "data-type-costs.md", 0.12),
+    (r"^TS\.\w+ .*%labeled", "data-type-costs.md", 0.12),
     # The elements of arrays and JSON documents are stored as text.
     (r"^(AROP|DUMP %array|JSON\.)", "data-type-costs.md", 0.15),
     (r"^(AR(M?GET|M?SET|GETRANGE)|COPY) %array|^VSETATTR.*\(script", "data-type-costs.md", 0.3),
@@ -417,7 +417,6 @@ EXCEPTIONS = [
     (r"^DUMP %list|^CF\.SCANDUMP.* => CF\.LOADCHUNK", "command-costs.md", 0.2),
     (r"^COPY %groups .* XDELEX %tmp DELREF", "command-costs.md", 0.03),
     (r"^XINFO STREAM %producers", "command-costs.md", 0.3),
-    (r"^ZINTERCARD 2 %otherzset %zset LIMIT.*, 120 elements", "command-costs.md", 0.1),
     (r"^(CMS\.INITBYDIM|TOPK\.RESERVE) %tmp#i", "command-costs.md", 0.01),
     (r"^FT\.DICTADD", "command-costs.md", 0.04),
     (r"^ARGREP .* RE .*, (10|120|1,000,000) (elements|other keys)", "command-costs.md", 0.2),
