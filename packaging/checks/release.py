@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 from .support import HERE, IN_NAMESPACES, Client, Skipped, assert_notices, require, run, wait_for
@@ -44,6 +45,15 @@ def check_tag(_: Path, work: Path) -> None:
     done = subprocess.run([script, "check", "v0.0.1"], text=True, capture_output=True)
     for cause in ("Cargo.toml", "Cargo.lock", ": version", "appVersion", "CHANGELOG.md", "formats"):
         assert done.returncode == 1 and cause in done.stderr, f"{cause}: {done.stderr}"
+
+
+def check_profile(_: Path, __: Path) -> None:
+    """The packages inherit the overrides of `release`, so `dist` must undo each of them."""
+    profiles = tomllib.loads((ROOT / "Cargo.toml").read_text())["profile"]
+    full = {"opt-level": 3, "codegen-units": 1}
+    for name, settings in profiles["release"]["package"].items():
+        effective = settings | profiles["dist"]["package"].get(name, {})
+        assert effective.items() <= full.items(), f"dist builds {name} with {effective}"
 
 
 def check_archive(server: Path, work: Path) -> None:

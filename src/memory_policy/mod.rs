@@ -205,9 +205,9 @@ pub fn usable_bytes(limit: u64) -> u64 {
 }
 
 /// Returns the soft limit for the replay of an AOF that has `used` bytes so far, on a server without
-/// a limit. Only its reserve may then be pending.
+/// a limit. Only half of its reserve may then be pending.
 pub fn replay_limit(used: u64) -> u64 {
-    (used + reserve(used)).max(32 * SAMPLE_BYTES)
+    (used + reserve(used) / 2).max(32 * SAMPLE_BYTES)
 }
 
 /// Returns the memory that the unsent replies of all clients may take, on a server with this much.

@@ -52,7 +52,7 @@ pub(super) fn dictionary_sizes(
         0 => LARGE_BYTES_MAX,
         // A large dictionary needs the tables of level 3.
         1..LEVEL_3_LIMIT_BYTES_MIN => 0,
-        _ => (memory_limit / 64).min(LARGE_BYTES_MAX as u64) as usize,
+        _ => (memory_limit / 32).min(LARGE_BYTES_MAX as u64) as usize,
     };
     let large = Some(affordable.min(samples_bytes / 3)).filter(|it| *it >= 2 * SMALL_BYTES_MAX);
     [SMALL_BYTES_MAX.min(samples_bytes / 8)].into_iter().chain(large)

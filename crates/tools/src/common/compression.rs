@@ -10,7 +10,7 @@ use super::Node;
 
 /// Values that are compressed together in a block of this size shrink about as much as they do one
 /// by one with a dictionary.
-const BLOCK_BYTES: usize = 512 << 10;
+const BLOCK_BYTES: usize = 4 << 20;
 
 /// A server may reach this fraction of that size.
 const BEST_FRACTION: f64 = 0.75;
