@@ -29,7 +29,8 @@ CHECKS = {check.__name__.removeprefix("check_"): check for check in [
     manual.check_manual, manual.check_bash, manual.check_zsh, manual.check_fish, debian.check_unit, debian.check_deb,
     image.check_image, image.check_docker_run, image.check_compose, image.check_compose_group,
     chart.check_chart, chart.check_alerts,
-    release.check_workflows, release.check_tag, release.check_archive, release.check_chart_package,
+    release.check_workflows, release.check_tag, release.check_profile,
+    release.check_archive, release.check_chart_package,
     release.check_crate_files, haproxy.check_haproxy,
 ]}
 

@@ -681,7 +681,7 @@ impl CountedServer {
 
 #[test]
 #[ignore = "needs valgrind"]
-fn instructions_do_not_grow_with_the_value() {
+fn instructions_counted_by_valgrind_do_not_grow_with_the_value() {
     let _exclusive = lock_server();
     let options = "--threads 2 --hz 1 --stream-node-max-entries 2 --string-compression no";
     let options = Vec::from_iter(options.split(' '));
@@ -728,4 +728,32 @@ fn instructions_do_not_grow_with_the_value() {
         })
     });
     assert_eq!(Vec::from_iter(growing), ["MEMORY USAGE pending SAMPLES 0"]);
+}
+
+#[test]
+#[ignore = "needs valgrind"]
+fn instructions_counted_by_valgrind_do_not_grow_with_the_shards() {
+    let _exclusive = lock_server();
+    let options = ["--threads", "2", "--hz", "1", "--tracking-table-max-keys", "500"];
+    let server = support::Server::start(&options);
+    let fill = "for db = 0, 3 do
+            redis.call('SELECT', db)
+            redis.call('HSETEX', 'hash', 'EX', 9999, 'FIELDS', 1, 'field', 1)
+            for i = 1, 3000 do redis.call('SETEX', i, 9999, 1) end
+        end";
+    server.client().call(&["EVAL", fill, "0"]);
+    let mut server = CountedServer::restart(server, &options);
+    // A visit of 1,024 shards takes several million instructions in a debug build.
+    for commands in ["INFO keyspace", "MULTI; INFO keyspace; EXEC", "MEMORY STATS"] {
+        let count = server.instructions(commands);
+        assert!(count < 2_000_000, "{commands}: {count} instructions");
+    }
+    let keys = String::from_iter((0..500).map(|n| format!(" {n}")));
+    server.instructions(&format!("CLIENT TRACKING ON; MGET{keys}"));
+    let counts = (0..5).map(|n| {
+        server.client.call(&["GET", &format!("new:{n}")]);
+        server.take_count()
+    });
+    let count = counts.min().expect("there are several runs");
+    assert!(count < 2_000_000, "a read with a full tracking table: {count} instructions");
 }

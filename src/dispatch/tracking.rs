@@ -82,7 +82,7 @@ impl Executor {
                     (remaining, found) = (remaining - 1, true);
                 }
                 self.commit();
-                if remaining == 0 {
+                if remaining == 0 || self.store().tracking.keys() <= max {
                     return;
                 }
             }

@@ -169,9 +169,10 @@ fn hgetall(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.map(0);
         return Ok(());
     };
-    offload_if_expensive(hash.len(), cx.can_offload)?;
-    cx.reply.map(live_len(hash, expiry_cutoff_ms));
-    for (name, value) in hash.iter(expiry_cutoff_ms) {
+    let len = live_len(hash, expiry_cutoff_ms);
+    offload_if_expensive(hash.len(), cx.can_offload && len > 0)?;
+    cx.reply.map(len);
+    for (name, value) in hash.iter(expiry_cutoff_ms).take(len) {
         bulk_or_null(&mut cx.reply, Some(name));
         bulk_or_null(&mut cx.reply, Some(value));
     }
@@ -196,9 +197,12 @@ fn reply_all(
         cx.reply.array(0);
         return Ok(());
     };
-    offload_if_expensive(hash.len(), cx.can_offload)?;
-    cx.reply.array(live_len(hash, expiry_cutoff_ms));
-    hash.iter(expiry_cutoff_ms).for_each(|pair| bulk_or_null(&mut cx.reply, Some(select(pair))));
+    let len = live_len(hash, expiry_cutoff_ms);
+    offload_if_expensive(hash.len(), cx.can_offload && len > 0)?;
+    cx.reply.array(len);
+    hash.iter(expiry_cutoff_ms)
+        .take(len)
+        .for_each(|pair| bulk_or_null(&mut cx.reply, Some(select(pair))));
     Ok(())
 }
 

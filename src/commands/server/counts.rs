@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tsubame_base::shard::ShardSet;
-use tsubame_storage::keyspace::{Keyspace, may_have_field_ttls};
+use tsubame_storage::keyspace::{Keyspace, Store};
 
 use crate::commands::{CommandError, ManualCx};
 
@@ -45,27 +45,45 @@ pub(super) fn key_counts(cx: &mut ManualCx<'_>) -> Result<KeyCounts, CommandErro
     })
 }
 
-/// Like [`key_counts`], without the barrier. The average TTL is estimated.
+/// Like [`key_counts`], from the totals. The average TTL is estimated. Only a transaction takes the
+/// barrier.
 pub(super) fn approximate_key_counts(cx: &mut ManualCx<'_>) -> Result<KeyCounts, CommandError> {
-    if cx.is_nested() {
-        return key_counts(cx);
+    let server = cx.server;
+    let store = &server.engine.store;
+    if !cx.is_nested() {
+        return estimate(store, |counts, shard| {
+            cx.with_shard(shard, |ks| add_shard_counts(counts, ks, shard))
+        });
     }
-    let (store, mut counts) = (&cx.server.engine.store, KeyCounts::new());
+    cx.with_key_names(|ks| {
+        estimate(store, |counts, shard| {
+            add_shard_counts(counts, ks, shard);
+            Ok(())
+        })
+    })?
+}
+
+/// `add_shard` is [`add_shard_counts`] under the latch of that shard.
+fn estimate(
+    store: &Store,
+    mut add_shard: impl FnMut(&mut KeyCounts, usize) -> Result<(), CommandError>,
+) -> Result<KeyCounts, CommandError> {
     let (totals, has_hidden_slots) = (&store.totals, store.has_hidden_slots());
-    let needs_all_shards = has_hidden_slots || may_have_field_ttls();
-    for db in (0..store.databases()).filter(|db| totals.get(*db, false) > 0) {
-        let (keys, expires) = (totals.get(db, false), totals.get(db, true));
-        counts.insert(db, KeyCount { keys, expires, ..KeyCount::default() });
+    let mut counts = KeyCounts::new();
+    for db in (0..store.databases()).filter(|db| totals.get_with_own_changes(*db, false) > 0) {
+        let [keys, expires] = [false, true].map(|it| totals.get_with_own_changes(db, it));
+        let volatile_hashes = totals.volatile_hashes(db);
+        counts.insert(db, KeyCount { keys, expires, volatile_hashes, expiry_sum_ms: 0 });
     }
     let (mut samples, mut shards) = (KeyCounts::new(), ShardSet::EMPTY);
     let mut unsampled =
-        Vec::from_iter(counts.iter().filter(|it| needs_all_shards || it.1.expires > 0));
+        Vec::from_iter(counts.iter().filter(|it| has_hidden_slots || it.1.expires > 0));
     unsampled.iter().for_each(|(db, _)| shards.insert_all(&totals.occupied(**db).load()));
     let shards = shards.iter().filter(|it| has_hidden_slots || store.min_expiry(*it) < u64::MAX);
     for (visited, shard) in (1..).zip(shards) {
-        cx.with_shard(shard, |ks| add_shard_counts(&mut samples, ks, shard))?;
+        add_shard(&mut samples, shard)?;
         let wanted = if visited < TTL_SAMPLES.1 { TTL_SAMPLES.0 } else { 1 };
-        while let Some((db, count)) = unsampled.last().filter(|_| !needs_all_shards)
+        while let Some((db, count)) = unsampled.last().filter(|_| !has_hidden_slots)
             && samples.get(db).is_some_and(|it| it.expires >= count.expires.min(wanted))
         {
             unsampled.pop();
@@ -78,7 +96,6 @@ pub(super) fn approximate_key_counts(cx: &mut ManualCx<'_>) -> Result<KeyCounts,
         let sample = samples.get(db).copied().unwrap_or_default();
         let average_ms = sample.expiry_sum_ms.checked_div(sample.expires as u128).unwrap_or(0);
         count.expiry_sum_ms = average_ms * count.expires as u128;
-        count.volatile_hashes = sample.volatile_hashes;
     }
     Ok(if has_hidden_slots { samples } else { counts })
 }

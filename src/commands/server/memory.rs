@@ -171,7 +171,7 @@ pub(super) fn element_count(found: KeyRef<'_>) -> usize {
 
 fn stats(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
     let databases = cx.server.engine.store.databases();
-    let counts = super::key_counts(cx)?;
+    let counts = super::counts::approximate_key_counts(cx)?;
     let server = cx.server;
     let used = server.memory.accounting.memory();
     let at_startup = server.diagnostics.memory_at_start();

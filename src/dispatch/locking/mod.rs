@@ -252,6 +252,7 @@ impl Executor {
             self.acquire_barrier()?;
             self.check_keyspace_access(access).inspect_err(|_| self.release())?;
             debug_assert!(self.store().lock_table.has_owners() || self.store().are_totals_exact());
+            debug_assert!(self.keyspace(0).are_volatile_hashes_exact());
             self.effects.locks.covers_keyspace =
                 matches!(access, KeyspaceAccess::Values | KeyspaceAccess::Exclusive);
         } else {

@@ -1,5 +1,6 @@
 //! The filters of CLIENT LIST and CLIENT KILL.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use tsubame_base::protocol::{Args, escape_arg, parse_i64};
@@ -123,6 +124,14 @@ impl Filter {
             (Some((_, other)), condition) => *other = condition,
             (None, condition) => self.conditions.push((negated, condition)),
         }
+    }
+
+    /// Returns the only client IDs that can match, in ascending order, if the filter lists them.
+    pub(super) fn ids(&self) -> Option<BTreeSet<u64>> {
+        self.conditions.iter().find_map(|it| match it {
+            (false, Condition::Id(ids)) => Some(ids.iter().copied().collect()),
+            _ => None,
+        })
     }
 
     pub(super) fn matches(&self, info: &ClientInfo, now_ms: u64) -> bool {

@@ -14,10 +14,13 @@ fn parse_filter(cx: &Cx<'_>, args: &Args<'_>) -> Result<Filter, CommandError> {
     Filter::parse(args, 2, cx.server.engine.store.databases(), |name| cx.server.users.exists(name))
 }
 
-/// Returns the connected clients. Killed clients are hidden from other clients immediately,
-/// although their worker may take a moment to close them.
-fn connected_clients(cx: &Cx<'_>) -> Vec<Arc<ClientInfo>> {
-    let mut clients = cx.server.clients.list();
+/// Returns the connected clients that `filter` may match. Killed clients are hidden from other
+/// clients immediately, although their worker may take a moment to close them.
+fn connected_clients(cx: &Cx<'_>, filter: &Filter) -> Vec<Arc<ClientInfo>> {
+    let mut clients = match filter.ids() {
+        Some(ids) => ids.into_iter().filter_map(|id| cx.server.clients.get(id)).collect(),
+        None => cx.server.clients.list(),
+    };
     clients.retain(|info| info.id == cx.client.id || !info.killed.load(Ordering::Acquire));
     clients
 }
@@ -32,7 +35,7 @@ pub(super) fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         false => parse_filter(cx, args)?,
     };
     let mut text = String::new();
-    for info in connected_clients(cx) {
+    for info in connected_clients(cx, &filter) {
         let is_skipped = info.id == cx.client.id && filter.skip_me == Some(true);
         if !is_skipped && filter.matches(&info, cx.ks.now_ms) {
             text.push_str(&describe_client(cx.server, &info, cx.ks.now_ms));
@@ -48,7 +51,7 @@ pub(super) fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn kill(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len() == 3 {
         let addr = args.at(2);
-        let clients = connected_clients(cx);
+        let clients = connected_clients(cx, &Filter::default());
         let found = clients.iter().find(|info| info.addr.as_bytes() == addr);
         let info = found.ok_or(CommandError::err("No such client"))?;
         close_client(cx, info);
@@ -60,7 +63,7 @@ pub(super) fn kill(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let filter = parse_filter(cx, args)?;
     let mut closed = 0;
-    for info in connected_clients(cx) {
+    for info in connected_clients(cx, &filter) {
         let is_me = info.id == cx.client.id;
         if filter.matches(&info, cx.ks.now_ms) && !(is_me && filter.skip_me != Some(false)) {
             close_client(cx, &info);

@@ -135,6 +135,17 @@ impl Db {
         self.indexes.field_expiries.len()
     }
 
+    /// Must follow each change to the keys of the index.
+    #[inline]
+    pub(crate) fn publish_volatile_hashes(&mut self) {
+        self.counts.set_volatile_hashes(self.volatile_hashes() as u32);
+    }
+
+    fn index_field_expiry(&mut self, key: KeyId, at: u64) {
+        self.indexes.field_expiries.record(key, at);
+        self.publish_volatile_hashes();
+    }
+
     /// Returns a key of this type that has an element with a TTL. Unlike the count, this ignores
     /// stale index entries.
     fn find_element_ttl(&self, kind: ObjType) -> Option<Vec<u8>> {
@@ -158,10 +169,18 @@ impl Keyspace<'_> {
         dbs.find_map(|(number, db)| Some((number, db.find_element_ttl(kind)?)))
     }
 
+    /// Returns `true` if the totals agree with the indexes. The caller holds all shards.
+    pub fn are_volatile_hashes_exact(&self) -> bool {
+        let dbs = (0..self.store.shards.count()).flat_map(|it| self.shard(it).dbs().values());
+        let totals = (0..self.store.databases()).map(|db| self.store.totals.volatile_hashes(db));
+        !may_have_field_ttls()
+            || dbs.map(Db::volatile_hashes).sum::<usize>() == totals.sum::<usize>()
+    }
+
     /// Records that a field of the hash at `key` expires at `at`.
     pub fn record_field_expiry(&mut self, key: &Key<'_>, at: u64) {
         let db = self.db;
-        self.db_for_key_mut(db, key).indexes.field_expiries.record(key.id(), at);
+        self.db_for_key_mut(db, key).index_field_expiry(key.id(), at);
         self.record_expiry(key, at);
     }
 
@@ -269,7 +288,9 @@ impl Keyspace<'_> {
     /// Records that the hash at `key` has no expiring fields left.
     pub fn clear_field_expiry(&mut self, key: &Key<'_>) {
         let db = self.db;
-        self.db_for_key_mut(db, key).indexes.field_expiries.remove(key.id());
+        let db = self.db_for_key_mut(db, key);
+        db.indexes.field_expiries.remove(key.id());
+        db.publish_volatile_hashes();
     }
 
     /// Deletes some expired fields in one database of a latched shard. Returns the number of hashes
@@ -298,6 +319,7 @@ impl Keyspace<'_> {
                 fields += self.expire_fields(db, &Key::new(&name));
             }
         }
+        self.shard_mut(shard).db_mut(db).publish_volatile_hashes();
         hashes
     }
 
@@ -346,17 +368,17 @@ impl Keyspace<'_> {
             || self.store.config.change_feed.may_cover(key.bytes)
                 && self.db_for_key(db, key).find(key).is_some_and(|entry| has_expired(&entry))
         {
-            self.db_for_key_mut(db, key).indexes.field_expiries.record(key.id(), now_ms + RETRY_MS);
+            self.db_for_key_mut(db, key).index_field_expiry(key.id(), now_ms + RETRY_MS);
             return 0;
         }
         if self.is_in_other_transaction(key.id()) {
-            self.db_for_key_mut(db, key).indexes.field_expiries.record(key.id(), now_ms + 1);
+            self.db_for_key_mut(db, key).index_field_expiry(key.id(), now_ms + 1);
             return 0;
         }
         let turn = self.expiry_turn(db, key, &[KeyEvent::Hexpired, KeyEvent::Sexpired], RETRY_MS);
         if turn != ExpiryTurn::Now {
             let at = if turn == ExpiryTurn::Delayed { now_ms + RETRY_MS } else { now_ms };
-            self.db_for_key_mut(db, key).indexes.field_expiries.record(key.id(), at);
+            self.db_for_key_mut(db, key).index_field_expiry(key.id(), at);
             return if turn == ExpiryTurn::Delayed { 0 } else { STEP_FIELDS };
         }
         self.before_document_write(db, key, None);
@@ -387,7 +409,7 @@ impl Keyspace<'_> {
         }
         if let Some(at) = earliest {
             // A key that is still due goes behind the other keys that are.
-            self.db_for_key_mut(db, key).indexes.field_expiries.record(key.id(), at.max(now_ms));
+            self.db_for_key_mut(db, key).index_field_expiry(key.id(), at.max(now_ms));
         }
         expired.len()
     }

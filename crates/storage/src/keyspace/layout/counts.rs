@@ -71,6 +71,8 @@ pub(crate) struct KeyCounts {
     blessed: Box<[Count]>,
     /// Its shares of [`KeyTotals::memory`] and [`KeyTotals::pending_bytes`].
     memory: [i64; 2],
+    /// Its share of [`KeyTotals::volatile_hashes`].
+    volatile_hashes: u32,
     shard: Arc<ShardCount>,
     db: u16,
 }
@@ -82,6 +84,7 @@ impl KeyCounts {
             parts: Box::default(),
             blessed: Box::default(),
             memory: [0; 2],
+            volatile_hashes: 0,
             shard,
             db,
         }
@@ -91,6 +94,7 @@ impl KeyCounts {
     pub(crate) fn reset(&mut self, tables: usize) {
         self.shard.add(self.db, negated(std::mem::take(&mut self.total)));
         self.set_memory([0; 2], 0);
+        self.set_volatile_hashes(0);
         self.publish_blessed(-1);
         self.blessed = Box::default();
         let parts = if tables > 1 { tables.div_ceil(GROUP_SIZE) + tables } else { 0 };
@@ -101,12 +105,26 @@ impl KeyCounts {
     pub(crate) fn move_to(&mut self, shard: Arc<ShardCount>, db: u16) {
         shard.add(db, self.total.map(|count| count as i64));
         self.shard.add(self.db, negated(self.total));
-        let memory = self.memory;
+        let (memory, volatile_hashes) = (self.memory, self.volatile_hashes);
         self.set_memory([0; 2], 0);
+        self.set_volatile_hashes(0);
         self.publish_blessed(-1);
         (self.shard, self.db) = (shard, db);
         self.publish_blessed(1);
         self.set_memory(memory, 0);
+        self.set_volatile_hashes(volatile_hashes);
+    }
+
+    #[inline]
+    pub(crate) fn set_volatile_hashes(&mut self, count: u32) {
+        if count != self.volatile_hashes {
+            let delta =
+                i64::from(count) - i64::from(std::mem::replace(&mut self.volatile_hashes, count));
+            self.shard
+                .totals
+                .iter()
+                .for_each(|(totals, _)| totals.add_volatile_hashes(self.db, delta));
+        }
     }
 
     /// Returns `true` if the database has to count its memory.
@@ -203,6 +221,13 @@ impl KeyCounts {
     #[inline]
     fn groups(&self) -> usize {
         self.parts.len().div_ceil(GROUP_SIZE + 1)
+    }
+}
+
+/// A database without keys can still have stale entries in its index.
+impl Drop for KeyCounts {
+    fn drop(&mut self) {
+        self.set_volatile_hashes(0);
     }
 }
 

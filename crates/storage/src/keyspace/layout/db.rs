@@ -257,6 +257,7 @@ impl Db {
             self.counts.add_blessed(self.table_id(key.slot), 1, expiry.is_some().into());
         }
         let field_expiry = self.indexes.on_insert(key, &entry);
+        self.publish_volatile_hashes();
         let table = self.table_for_slot_mut(key.slot).expect("tables were just allocated");
         table.insert_unique(key.hash, entry);
         if !self.listings.is_empty() {
@@ -302,6 +303,7 @@ impl Db {
             self.counts.add_blessed(self.table_id(key.slot), -1, -volatile);
         }
         self.indexes.on_remove(&entry);
+        self.publish_volatile_hashes();
         Some(entry)
     }
 
@@ -391,6 +393,7 @@ impl Db {
                 self.expiry_stats.remove(entry.expires_at_ms());
                 self.indexes.on_remove(&entry);
             }
+            self.publish_volatile_hashes();
         }
         let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.for_table(id));
         Some(RemovedTables { tables: Box::new([table]), snapshot })
@@ -431,6 +434,7 @@ impl Db {
             on_removed(entry);
         });
         self.keys -= removed_count;
+        self.publish_volatile_hashes();
         self.counts.add(id, -(removed_count as i64), -(removed_count as i64));
         self.publish_memory(false);
         next.cursor

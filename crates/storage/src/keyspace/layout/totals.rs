@@ -33,6 +33,8 @@ pub struct KeyTotals {
     /// Like `counts` for the keys that `BLESS` protects, and their sum. These do not wait either.
     blessed: Box<[[AtomicI64; 2]]>,
     blessed_keys: AtomicI64,
+    /// For each database, the hashes and sets with expiring elements. These do not wait either.
+    volatile_hashes: Box<[AtomicI64]>,
     /// The numbers of groups that have begun and ended. See [`KeyTotals::begin_group`].
     groups: [AtomicU64; 2],
     occupied: [ShardHints; DB_CLASSES as usize],
@@ -71,6 +73,7 @@ impl KeyTotals {
             memory: zeros(),
             blessed: zeros(),
             blessed_keys,
+            volatile_hashes: (0..databases).map(|_| AtomicI64::new(0)).collect(),
             groups,
             occupied,
             shard_keys_max: ShardKeysMax::default(),
@@ -82,6 +85,24 @@ impl KeyTotals {
     #[inline]
     pub fn get(&self, db: u16, volatile: bool) -> usize {
         self.counts[usize::from(db)][usize::from(volatile)].load(Ordering::SeqCst).max(0) as usize
+    }
+
+    /// Like [`KeyTotals::get`], with the changes of the transaction that runs on this thread.
+    pub fn get_with_own_changes(&self, db: u16, volatile: bool) -> usize {
+        let delta = UNPUBLISHED.with_borrow(|changes| match changes.db == db {
+            true => changes.delta,
+            false => changes.others.get(&db).copied().unwrap_or_default(),
+        });
+        self.get(db, volatile).saturating_add_signed(delta[usize::from(volatile)] as isize)
+    }
+
+    /// Returns the number of hashes and sets of a database that have expiring elements.
+    pub fn volatile_hashes(&self, db: u16) -> usize {
+        self.volatile_hashes[usize::from(db)].load(Ordering::Relaxed).max(0) as usize
+    }
+
+    pub(crate) fn add_volatile_hashes(&self, db: u16, delta: i64) {
+        self.volatile_hashes[usize::from(db)].fetch_add(delta, Ordering::Relaxed);
     }
 
     /// Returns the bytes of the keys and values of a database, or 0 unless `database-limits` is set.

@@ -285,7 +285,7 @@ impl Keyspace<'_> {
         self.shard(self.store.shards.of_slot(key.slot)).locked.get(key.hash)
     }
 
-    fn record_lock(&mut self, key: KeyId, kind: OwnerKind, had_labels: bool) {
+    fn record_lock(&mut self, key: KeyId, kind: OwnerKind, mut had_labels: bool) {
         let (store, owner) = (self.store, self.effects.locks.id());
         let shard = self.shard_mut(store.shards.of_slot(key.slot));
         if shard.locked.contains(key.hash) {
@@ -294,9 +294,9 @@ impl Keyspace<'_> {
         let (mut existed, mut was_volatile) = (false, false);
         for entry in shard.dbs().values().filter_map(|db| db.find_hash(key.slot, key.hash)) {
             (existed, was_volatile) = (true, was_volatile || entry.expires_at_ms().is_some());
+            had_labels |= has_labeled_type(&entry);
         }
         let is_migration = kind == OwnerKind::Migration;
-        let had_labels = had_labels || shard.has_labeled_type(key);
         let lock =
             KeyLock { owner, slot: key.slot, is_migration, existed, was_volatile, had_labels };
         shard.locked.0.insert(key.hash, lock);
