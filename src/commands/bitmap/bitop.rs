@@ -1,7 +1,7 @@
 //! `BITOP`, which applies a bitwise operation to strings.
 
 use std::borrow::Cow;
-use std::collections::btree_map::{BTreeMap, Entry};
+use std::collections::hash_map::{Entry, HashMap};
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
@@ -96,7 +96,7 @@ fn combine_keys(
     let lens = keys.iter().filter_map(|key| ks.peek_shared(key)).map(KeyRef::string_len);
     offload_if_expensive(lens.sum::<Result<usize, _>>()? / BYTES_PER_STEP, can_offload)?;
     // A compressed string is expanded once, however often it is named.
-    let mut sources = BTreeMap::new();
+    let mut sources = HashMap::with_capacity_and_hasher(keys.len(), ahash::RandomState::new());
     for key in keys {
         if let Entry::Vacant(source) = sources.entry(key.bytes) {
             source.insert(string_bytes(ks, key)?);
