@@ -418,7 +418,7 @@ EXCEPTIONS = [
     (r"^COPY %groups .* XDELEX %tmp DELREF", "command-costs.md", 0.03),
     (r"^XINFO STREAM %producers", "command-costs.md", 0.3),
     (r"^(CMS\.INITBYDIM|TOPK\.RESERVE) %tmp#i", "command-costs.md", 0.01),
-    (r"=> [BC]F\.LOADCHUNK", "command-costs.md", 0.2),
+    (r"=> [BC]F\.LOADCHUNK", "command-costs.md", 0.1),
     (r"^FT\.DICTADD", "command-costs.md", 0.04),
     (r"^ARGREP .* RE .*, (10|120|1,000,000) (elements|other keys)", "command-costs.md", 0.2),
 ]

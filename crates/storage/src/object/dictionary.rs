@@ -44,18 +44,37 @@ pub(crate) struct Codec {
 
 /// Returns the dictionary sizes in bytes that are worth trying, in ascending order. There is at
 /// least one. A `memory_limit` of 0 means none.
-pub(super) fn dictionary_sizes(
-    samples_bytes: usize,
-    memory_limit: u64,
-) -> impl Iterator<Item = usize> {
+pub(super) fn dictionary_sizes(samples: &[u8], memory_limit: u64) -> impl Iterator<Item = usize> {
     let affordable = match memory_limit {
         0 => LARGE_BYTES_MAX,
         // A large dictionary needs the tables of level 3.
         1..LEVEL_3_LIMIT_BYTES_MIN => 0,
         _ => (memory_limit / 32).min(LARGE_BYTES_MAX as u64) as usize,
     };
-    let large = Some(affordable.min(samples_bytes / 3)).filter(|it| *it >= 2 * SMALL_BYTES_MAX);
-    [SMALL_BYTES_MAX.min(samples_bytes / 8)].into_iter().chain(large)
+    let large = Some(affordable.min(samples.len() / 3))
+        .filter(|it| *it >= 2 * SMALL_BYTES_MAX && repeats_much_text(samples));
+    [SMALL_BYTES_MAX.min(samples.len() / 8)].into_iter().chain(large)
+}
+
+/// Returns `true` if most of the samples is text that recurs, and a small dictionary may not hold all
+/// of that. This check takes far less time and memory than a training.
+fn repeats_much_text(samples: &[u8]) -> bool {
+    /// One in this many substrings of 32 bytes is examined. Their hash selects them.
+    const STRIDE: usize = 128;
+    const OCCURRENCES_MIN: usize = 4;
+    let hash = |text: &[u8]| {
+        let words = text.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word));
+        words.fold(0u64, |hash, word| {
+            (hash.rotate_left(29) ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15)
+        })
+    };
+    let selected = samples.windows(32).map(hash).filter(|hash| *hash < u64::MAX / STRIDE as u64);
+    // The limit matters only if a run of equal bytes is selected.
+    let mut hashes = Vec::from_iter(selected.take(4 * samples.len() / STRIDE));
+    hashes.sort_unstable();
+    let recurring = hashes.chunk_by(u64::eq).filter(|equal| equal.len() >= OCCURRENCES_MIN);
+    let (distinct, total) = recurring.fold((0, 0), |(count, sum), it| (count + 1, sum + it.len()));
+    distinct * STRIDE > SMALL_BYTES_MAX / 2 && total > hashes.len() / 2
 }
 
 impl Dictionary {
@@ -151,5 +170,23 @@ impl Drop for Codec {
 impl fmt::Debug for Codec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Codec({:?} values)", self.dictionary.values)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn large_dictionary_is_tried_only_for_many_recurring_texts() {
+        let sizes = |kinds: u64, memory_limit: u64| {
+            let text = |n| StdRng::seed_from_u64(n % kinds).random_iter::<u8>().take(2000);
+            dictionary_sizes(&Vec::from_iter((0..600).flat_map(text)), memory_limit).count()
+        };
+        assert_eq!([5, 80, 600].map(|kinds| sizes(kinds, 0)), [1, 2, 1]);
+        assert_eq!(sizes(80, 8 << 20), 1);
     }
 }

@@ -337,7 +337,7 @@ impl Samples {
             };
             test_lens.iter().map(compress).sum::<usize>() as f64
         };
-        let candidates = dictionary_sizes(bytes.len(), memory_limit).map(|bytes_max| {
+        let candidates = dictionary_sizes(bytes, memory_limit).map(|bytes_max| {
             let codec = Codec::train(bytes, lens, bytes_max, memory_limit);
             (output_bytes(&codec), codec)
         });
