@@ -321,7 +321,12 @@ fn check_memory(server: &Server, is_tiered: bool) {
     let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid()));
     for peak in status.unwrap_or_default().lines().filter_map(|it| it.strip_prefix("VmHWM:")) {
         let peak_kb: u64 = peak.trim_end_matches("kB").trim().parse().expect("a number");
-        assert!(peak_kb < PEAK_RSS_KB_MAX, "peak RSS on port {port} is {peak_kb} kB");
+        // AddressSanitizer replaces the allocator, and its own memory is most of the RSS.
+        let is_sanitized = std::env::var_os("ASAN_OPTIONS").is_some();
+        assert!(
+            is_sanitized || peak_kb < PEAK_RSS_KB_MAX,
+            "peak RSS on port {port} is {peak_kb} kB"
+        );
     }
     let limit: u64 = info(port, "maxmemory").parse().expect("a number");
     if limit == 0 {
