@@ -18,7 +18,7 @@ use super::{Arg, CommandError, CommandSpec};
 pub(super) static COMMANDS: &[&[&CommandSpec]] =
     &[add::COMMANDS, radius::COMMANDS, read::COMMANDS, search::COMMANDS];
 
-const UNIT: Arg = Arg::one_of(
+pub(super) const UNIT: Arg = Arg::one_of(
     "unit",
     &[
         Arg::pure_token("m", "M"),

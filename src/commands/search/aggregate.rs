@@ -8,7 +8,10 @@ use tsubame_search::{Aggregation, Expression, Name, Query, Reducer, Step, Value,
 
 use super::attempt::{self, Attempt};
 use super::options::{CommonOptions, parse_limit, parse_properties, without_sigil};
-use super::query::{DIALECT, LIMIT, OTHERS, PARAMS, QUERY};
+use super::query::{
+    AS_NAME, COUNT, DIALECT, EXECUTION, LIMIT, MATCHING, ORDER, PARAMS, PROPERTIES, PROPERTY,
+    QUERY, SCOPE, SCORER,
+};
 use super::reply::{Format, write_properties, write_result_map};
 use super::{INDEX, READ, error};
 use crate::commands::{Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Run};
@@ -20,32 +23,108 @@ pub(super) const CURSORS_MAX: usize = 128;
 const CURSOR_IDLE_MAX: Duration = Duration::from_secs(300);
 const CURSOR_COUNT_DEFAULT: usize = 1000;
 
-const COUNTED: &[Arg] = &[Arg::integer("count"), Arg::string("property").multiple()];
+const NARGS: Arg = Arg::integer("nargs");
+const REDUCER: Arg = Arg::one_of(
+    "reducer",
+    &[
+        NARGS.token("COUNT"),
+        Arg::block(
+            "unary",
+            &[
+                Arg::one_of(
+                    "function",
+                    &[
+                        Arg::pure_token("sum", "SUM"),
+                        Arg::pure_token("min", "MIN"),
+                        Arg::pure_token("max", "MAX"),
+                        Arg::pure_token("avg", "AVG"),
+                        Arg::pure_token("stddev", "STDDEV"),
+                        Arg::pure_token("count-distinct", "COUNT_DISTINCT"),
+                        Arg::pure_token("count-distinctish", "COUNT_DISTINCTISH"),
+                        Arg::pure_token("tolist", "TOLIST"),
+                    ],
+                ),
+                NARGS,
+                PROPERTY,
+            ],
+        ),
+        Arg::block(
+            "quantile",
+            &[NARGS, PROPERTY, Arg::double("quantile"), Arg::integer("resolution").optional()],
+        )
+        .token("QUANTILE"),
+        Arg::block(
+            "first-value",
+            &[NARGS, PROPERTY, Arg::block("by", &[PROPERTY, ORDER]).token("BY").optional()],
+        )
+        .token("FIRST_VALUE"),
+        Arg::block("random-sample", &[NARGS, PROPERTY, Arg::integer("size")])
+            .token("RANDOM_SAMPLE"),
+    ],
+);
+
+pub(super) const LOAD: Arg =
+    Arg::one_of("load", &[Arg::pure_token("all", "*"), Arg::block("listed", &[COUNT, PROPERTIES])])
+        .token("LOAD")
+        .optional();
+pub(super) const GROUPBY: Arg = Arg::block(
+    "groupby",
+    &[
+        COUNT,
+        PROPERTY.optional().multiple(),
+        Arg::block("reduce", &[REDUCER, AS_NAME])
+            .token("REDUCE")
+            .optional()
+            .multiple()
+            .multiple_token(),
+    ],
+)
+.token("GROUPBY")
+.optional();
+pub(super) const APPLY: Arg =
+    Arg::block("apply", &[Arg::string("expression"), AS_NAME]).token("APPLY").optional();
+pub(super) const FILTER: Arg = Arg::string("expression").token("FILTER").optional();
+pub(super) const SORTBY: Arg = Arg::block(
+    "sortby",
+    &[
+        COUNT,
+        Arg::block("properties", &[PROPERTY, ORDER]).multiple(),
+        Arg::integer("max").token("MAX").optional(),
+    ],
+)
+.token("SORTBY")
+.optional();
+pub(super) const WITHCURSOR: Arg = Arg::block(
+    "cursor",
+    &[
+        Arg::pure_token("withcursor", "WITHCURSOR"),
+        COUNT.token("COUNT").optional(),
+        Arg::integer("milliseconds").token("MAXIDLE").optional(),
+    ],
+)
+.optional();
 
 static AGGREGATE: CommandSpec = CommandSpec {
     name: "ft.aggregate",
-    summary: "Groups, transforms and sorts the documents of a search index that match a query.",
+    summary: "Groups, transforms and sorts the documents of a search index that match a query. \
+              The steps from LOAD to LIMIT can be repeated, and run in the order given.",
     args: &[
         INDEX,
         QUERY,
-        Arg::block("load", COUNTED).token("LOAD").optional(),
-        Arg::block("groupby", COUNTED).token("GROUPBY").optional(),
-        Arg::block(
-            "reduce",
-            &[Arg::string("function"), Arg::integer("nargs"), Arg::string("arg").multiple()],
-        )
-        .token("REDUCE")
-        .optional(),
-        Arg::block("apply", &[Arg::string("expression"), Arg::string("name").token("AS")])
-            .token("APPLY")
-            .optional(),
-        Arg::string("filter").token("FILTER").optional(),
-        Arg::block("sortby", COUNTED).token("SORTBY").optional(),
+        SCOPE,
+        MATCHING,
+        SCORER,
+        Arg::pure_token("addscores", "ADDSCORES").optional(),
+        LOAD,
+        GROUPBY,
+        APPLY,
+        FILTER,
+        SORTBY,
         LIMIT,
-        Arg::pure_token("withcursor", "WITHCURSOR").optional(),
+        WITHCURSOR,
+        EXECUTION,
         PARAMS,
         DIALECT,
-        OTHERS,
     ],
     run: Run::Manual(|cx, args| attempt::run_query(cx, args, (aggregate, timeout_ms))),
     ..READ

@@ -6,16 +6,37 @@ use tsubame_config::SetContext;
 use super::{READ, error};
 use crate::commands::{Arg, CommandError, CommandResult, CommandSpec, Cx, Flags, Run};
 
+const MUTABLE: Arg = Arg::one_of(
+    "mutable",
+    &[
+        Arg::pure_token("default-dialect", "DEFAULT_DIALECT"),
+        Arg::pure_token("maxaggregateresults", "MAXAGGREGATERESULTS"),
+        Arg::pure_token("maxsearchresults", "MAXSEARCHRESULTS"),
+        Arg::pure_token("minprefix", "MINPREFIX"),
+        Arg::pure_token("on-timeout", "ON_TIMEOUT"),
+        Arg::pure_token("timeout", "TIMEOUT"),
+    ],
+);
+const READABLE: &[Arg] = &[
+    MUTABLE,
+    Arg::pure_token("maxexpansions", "MAXEXPANSIONS"),
+    Arg::pure_token("maxprefixexpansions", "MAXPREFIXEXPANSIONS"),
+    Arg::pure_token("workers", "WORKERS"),
+    Arg::pure_token("all", "*"),
+];
+
 static CONFIG: CommandSpec = CommandSpec {
     name: "ft.config",
     summary: "Reads or changes a search setting by its former name.",
     complexity: "O(1)",
     flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::MODULE),
-    args: &[
-        Arg::one_of("operation", &[Arg::pure_token("get", "GET"), Arg::pure_token("set", "SET")]),
-        Arg::string("option"),
-        Arg::string("value").optional(),
-    ],
+    args: &[Arg::one_of(
+        "operation",
+        &[
+            Arg::one_of("get", READABLE).token("GET"),
+            Arg::block("set", &[MUTABLE, Arg::string("value")]).token("SET"),
+        ],
+    )],
     run: Run::Local(config),
     ..READ
 };

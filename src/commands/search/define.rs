@@ -12,6 +12,7 @@ use tsubame_search::{Definition, Name, Words};
 use tsubame_storage::keyspace::{Key, Keyspace, SEARCH_DB};
 
 use super::attempt::{building_error, start_on_pool};
+use super::query::{AS_NAME, COUNT, LANGUAGE};
 use super::{INDEX, READ, check_access, error, sync, transaction_error};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, ManualCx, Run,
@@ -27,13 +28,159 @@ pub(super) const WRITE: CommandSpec = CommandSpec {
     ..READ
 };
 
+const WITHSUFFIXTRIE: Arg = Arg::pure_token("withsuffixtrie", "WITHSUFFIXTRIE").optional();
+const INDEXEMPTY: Arg = Arg::pure_token("indexempty", "INDEXEMPTY").optional();
+
+const TEXT: Arg = Arg::block(
+    "text",
+    &[
+        Arg::pure_token("text", "TEXT"),
+        Arg::pure_token("nostem", "NOSTEM").optional(),
+        Arg::double("weight").token("WEIGHT").optional(),
+        Arg::one_of(
+            "phonetic",
+            &[
+                Arg::pure_token("dm-en", "dm:en"),
+                Arg::pure_token("dm-fr", "dm:fr"),
+                Arg::pure_token("dm-pt", "dm:pt"),
+                Arg::pure_token("dm-es", "dm:es"),
+            ],
+        )
+        .token("PHONETIC")
+        .optional(),
+        WITHSUFFIXTRIE,
+        INDEXEMPTY,
+    ],
+);
+
+const TAG: Arg = Arg::block(
+    "tag",
+    &[
+        Arg::pure_token("tag", "TAG"),
+        Arg::string("separator").token("SEPARATOR").optional(),
+        Arg::pure_token("casesensitive", "CASESENSITIVE").optional(),
+        WITHSUFFIXTRIE,
+        INDEXEMPTY,
+    ],
+);
+
+const GEOSHAPE: Arg = Arg::block(
+    "geoshape",
+    &[
+        Arg::pure_token("geoshape", "GEOSHAPE"),
+        Arg::one_of(
+            "coordinates",
+            &[Arg::pure_token("spherical", "SPHERICAL"), Arg::pure_token("flat", "FLAT")],
+        )
+        .optional(),
+    ],
+);
+
+const SCALAR: Arg = Arg::block(
+    "scalar",
+    &[
+        Arg::one_of(
+            "type",
+            &[
+                TEXT,
+                TAG,
+                Arg::pure_token("numeric", "NUMERIC"),
+                Arg::pure_token("geo", "GEO"),
+                GEOSHAPE,
+            ],
+        ),
+        Arg::block(
+            "sorting",
+            &[Arg::pure_token("sortable", "SORTABLE"), Arg::pure_token("unf", "UNF").optional()],
+        )
+        .optional(),
+        Arg::pure_token("noindex", "NOINDEX").optional(),
+    ],
+);
+
+const HNSW_OPTIONS: Arg = Arg::block(
+    "hnsw",
+    &[
+        Arg::integer("links").token("M").optional(),
+        Arg::integer("ef-construction").token("EF_CONSTRUCTION").optional(),
+        Arg::integer("ef-runtime").token("EF_RUNTIME").optional(),
+    ],
+);
+
+const VAMANA_OPTIONS: Arg = Arg::block(
+    "svs-vamana",
+    &[
+        Arg::integer("degree").token("GRAPH_MAX_DEGREE").optional(),
+        Arg::integer("construction-size").token("CONSTRUCTION_WINDOW_SIZE").optional(),
+        Arg::integer("search-size").token("SEARCH_WINDOW_SIZE").optional(),
+        Arg::one_of(
+            "compression",
+            &[
+                Arg::pure_token("no-compression", "NO_COMPRESSION"),
+                Arg::pure_token("lvq8", "LVQ8"),
+                Arg::pure_token("lvq4", "LVQ4"),
+                Arg::pure_token("lvq4x4", "LVQ4x4"),
+                Arg::pure_token("lvq4x8", "LVQ4x8"),
+                Arg::pure_token("leanvec4x8", "LeanVec4x8"),
+                Arg::pure_token("leanvec8x8", "LeanVec8x8"),
+            ],
+        )
+        .token("COMPRESSION")
+        .optional(),
+        Arg::integer("threshold").token("TRAINING_THRESHOLD").optional(),
+        Arg::integer("dim").token("REDUCE").optional(),
+    ],
+);
+
+const VECTOR: Arg = Arg::block(
+    "vector",
+    &[
+        Arg::one_of(
+            "algorithm",
+            &[
+                Arg::pure_token("flat", "FLAT"),
+                Arg::pure_token("hnsw", "HNSW"),
+                Arg::pure_token("svs-vamana", "SVS-VAMANA"),
+            ],
+        ),
+        COUNT,
+        Arg::one_of(
+            "type",
+            &[
+                Arg::pure_token("float32", "FLOAT32"),
+                Arg::pure_token("float64", "FLOAT64"),
+                Arg::pure_token("float16", "FLOAT16"),
+                Arg::pure_token("bfloat16", "BFLOAT16"),
+                Arg::pure_token("int8", "INT8"),
+                Arg::pure_token("uint8", "UINT8"),
+            ],
+        )
+        .token("TYPE"),
+        Arg::integer("dim").token("DIM"),
+        Arg::one_of(
+            "metric",
+            &[
+                Arg::pure_token("l2", "L2"),
+                Arg::pure_token("ip", "IP"),
+                Arg::pure_token("cosine", "COSINE"),
+            ],
+        )
+        .token("DISTANCE_METRIC"),
+        Arg::integer("capacity").token("INITIAL_CAP").optional(),
+        Arg::integer("size").token("BLOCK_SIZE").optional(),
+        Arg::one_of("graph", &[HNSW_OPTIONS, VAMANA_OPTIONS]).optional(),
+        Arg::double("epsilon").token("EPSILON").optional(),
+    ],
+)
+.token("VECTOR");
+
 const FIELDS: Arg = Arg::block(
     "field",
     &[
         Arg::string("identifier"),
-        Arg::string("name").token("AS").optional(),
-        Arg::string("type"),
-        Arg::string("option").optional().multiple(),
+        AS_NAME,
+        Arg::one_of("kind", &[SCALAR, VECTOR]),
+        Arg::pure_token("indexmissing", "INDEXMISSING").optional(),
     ],
 )
 .multiple();
@@ -48,7 +195,30 @@ const CREATE: CommandSpec = CommandSpec {
     flags: WRITE.flags.union(Flags::DENYOOM),
     args: &[
         INDEX,
-        Arg::string("option").optional().multiple(),
+        Arg::one_of(
+            "key-type",
+            &[Arg::pure_token("hash", "HASH"), Arg::pure_token("json", "JSON")],
+        )
+        .token("ON")
+        .optional(),
+        Arg::block("prefix", &[COUNT, Arg::string("prefix").multiple()]).token("PREFIX").optional(),
+        Arg::string("expression").token("FILTER").optional(),
+        LANGUAGE,
+        Arg::string("language-field").token("LANGUAGE_FIELD").optional(),
+        Arg::double("score").token("SCORE").optional(),
+        Arg::string("score-field").token("SCORE_FIELD").optional(),
+        Arg::string("payload-field").token("PAYLOAD_FIELD").optional(),
+        Arg::block("stopwords", &[COUNT, Arg::string("word").optional().multiple()])
+            .token("STOPWORDS")
+            .optional(),
+        Arg::integer("seconds").token("TEMPORARY").optional(),
+        Arg::pure_token("skipinitialscan", "SKIPINITIALSCAN").optional(),
+        Arg::pure_token("nooffsets", "NOOFFSETS").optional(),
+        Arg::pure_token("nohl", "NOHL").optional(),
+        Arg::pure_token("nofields", "NOFIELDS").optional(),
+        Arg::pure_token("nofreqs", "NOFREQS").optional(),
+        Arg::pure_token("maxtextfields", "MAXTEXTFIELDS").optional(),
+        Arg::pure_token("async", "ASYNC").optional(),
         Arg::pure_token("schema", "SCHEMA"),
         FIELDS,
     ],

@@ -7,10 +7,13 @@ use std::time::Instant;
 use tsubame_base::protocol::{Args, Reply};
 use tsubame_search::{Aggregation, Fusion, Hybrid, Query, Step, Words};
 
-use super::aggregate::{open_cursor, parse_cursor, parse_step, prepare_cursor};
+use super::aggregate::{
+    APPLY, FILTER, GROUPBY, LOAD, SORTBY, WITHCURSOR, open_cursor, parse_cursor, parse_step,
+    prepare_cursor,
+};
 use super::attempt::{self, Attempt, TIMEOUT_MESSAGE};
 use super::options::{CommonOptions, parse_scorer, without_sigil};
-use super::query::{LIMIT, OTHERS, PARAMS, QUERY};
+use super::query::{COUNT, DIALECT, EXECUTION, LIMIT, MATCHING, PARAMS, QUERY, SCOPE, SCORER};
 use super::reply::{Format, write_double, write_properties};
 use super::shards::Role;
 use super::{INDEX, READ, error};
@@ -24,7 +27,94 @@ const RECIPROCAL_DEFAULT: Fusion = Fusion::Reciprocal { constant: 60.0 };
 const LINEAR_DEFAULT: Fusion = Fusion::Linear { alpha: 0.3, beta: 0.7 };
 
 const SCORE_NAME: &str = "YIELD_SCORE_AS";
-const COUNTED: &[Arg] = &[Arg::integer("count"), Arg::string("name_or_value").multiple()];
+
+const YIELD_SCORE: Arg = Arg::string("name").token(SCORE_NAME).optional();
+const BATCH_SIZE: Arg = Arg::integer("size").token("BATCH_SIZE").optional();
+const WINDOW: Arg = Arg::integer("window").token("WINDOW").optional();
+
+const NEIGHBORS: Arg = Arg::block(
+    "neighbors",
+    &[
+        Arg::one_of(
+            "method",
+            &[
+                Arg::block("knn", &[COUNT, Arg::integer("k").token("K")]).token("KNN"),
+                Arg::block("range", &[COUNT, Arg::double("radius").token("RADIUS")]).token("RANGE"),
+            ],
+        ),
+        Arg::integer("candidates").token("EF_RUNTIME").optional(),
+        Arg::integer("window-size").token("SEARCH_WINDOW_SIZE").optional(),
+        Arg::double("epsilon").token("EPSILON").optional(),
+        Arg::one_of(
+            "hybrid-policy",
+            &[Arg::pure_token("adhoc-bf", "ADHOC_BF"), Arg::pure_token("batches", "BATCHES")],
+        )
+        .token("HYBRID_POLICY")
+        .optional(),
+        BATCH_SIZE,
+        Arg::double("ratio").token("SHARD_K_RATIO").optional(),
+        Arg::integer("capacity").token("SEARCH_BUFFER_CAPACITY").optional(),
+        Arg::string("mode").token("USE_SEARCH_HISTORY").optional(),
+        YIELD_SCORE,
+    ],
+)
+.optional();
+
+const VECTOR_FILTER: Arg = Arg::one_of(
+    "filter",
+    &[
+        QUERY,
+        Arg::block(
+            "counted",
+            &[
+                COUNT,
+                QUERY,
+                Arg::one_of(
+                    "policy",
+                    &[
+                        Arg::pure_token("adhoc", "ADHOC"),
+                        Arg::pure_token("adhoc-bf", "ADHOC_BF"),
+                        Arg::pure_token("batches", "BATCHES"),
+                    ],
+                )
+                .token("POLICY")
+                .optional(),
+                BATCH_SIZE,
+            ],
+        ),
+    ],
+)
+.token("FILTER")
+.optional();
+
+const RRF: Arg = Arg::block(
+    "rrf",
+    &[
+        Arg::pure_token("rrf", "RRF"),
+        Arg::block(
+            "options",
+            &[COUNT, Arg::double("constant").token("CONSTANT").optional(), WINDOW, YIELD_SCORE],
+        )
+        .optional(),
+    ],
+);
+const LINEAR: Arg = Arg::block(
+    "linear",
+    &[
+        Arg::pure_token("linear", "LINEAR"),
+        Arg::block(
+            "options",
+            &[
+                COUNT,
+                Arg::double("alpha").token("ALPHA").optional(),
+                Arg::double("beta").token("BETA").optional(),
+                WINDOW,
+                YIELD_SCORE,
+            ],
+        )
+        .optional(),
+    ],
+);
 
 static HYBRID: CommandSpec = CommandSpec {
     name: "ft.hybrid",
@@ -33,24 +123,28 @@ static HYBRID: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(7),
     args: &[
         INDEX,
-        QUERY.token("SEARCH"),
-        Arg::block("vsim", &[Arg::string("field"), Arg::string("vector")]).token("VSIM"),
-        Arg::block("knn", COUNTED).token("KNN").optional(),
-        Arg::block("range", COUNTED).token("RANGE").optional(),
-        Arg::string("filter").token("FILTER").optional(),
+        Arg::block("search", &[QUERY, SCORER, YIELD_SCORE]).token("SEARCH"),
         Arg::block(
-            "combine",
-            &[
-                Arg::string("method"),
-                Arg::integer("count"),
-                Arg::string("name_or_value").multiple(),
-            ],
+            "vsim",
+            &[Arg::string("field"), Arg::string("vector"), NEIGHBORS, VECTOR_FILTER, YIELD_SCORE],
         )
-        .token("COMBINE")
-        .optional(),
+        .token("VSIM"),
+        Arg::block("combine", &[Arg::one_of("method", &[RRF, LINEAR]), YIELD_SCORE])
+            .token("COMBINE")
+            .optional(),
+        SCOPE,
+        MATCHING,
+        LOAD,
+        GROUPBY,
+        APPLY,
+        FILTER,
+        SORTBY,
+        Arg::pure_token("nosort", "NOSORT").optional(),
         LIMIT,
+        WITHCURSOR,
+        EXECUTION,
         PARAMS,
-        OTHERS,
+        DIALECT,
     ],
     tips: &["nondeterministic_output"],
     run: Run::Manual(|cx, args| attempt::run_query(cx, args, (hybrid, timeout_ms))),

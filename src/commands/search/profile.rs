@@ -6,7 +6,6 @@ use tsubame_base::protocol::{Args, OwnedArgs, Reply};
 use tsubame_search::{NodeProfile, Profile, Query, Words};
 
 use super::attempt::{self, Attempt, Handler};
-use super::query::{OTHERS, QUERY};
 use super::reply::write_double;
 use super::shards::Role;
 use super::{INDEX, READ, aggregate, error, hybrid, query};
@@ -15,7 +14,9 @@ use crate::server::search::Index;
 
 static PROFILE: CommandSpec = CommandSpec {
     name: "ft.profile",
-    summary: "Runs a search query, and reports the time and the matches of each of its parts.",
+    summary: "Runs a search query, and reports the time and the matches of each of its parts. \
+              QUERY takes the arguments that follow the index in FT.SEARCH, FT.AGGREGATE or \
+              FT.HYBRID.",
     arity: Arity::AtLeast(5),
     args: &[
         INDEX,
@@ -28,8 +29,7 @@ static PROFILE: CommandSpec = CommandSpec {
             ],
         ),
         Arg::pure_token("limited", "LIMITED").optional(),
-        QUERY.token("QUERY"),
-        OTHERS,
+        Arg::string("arg").token("QUERY").multiple(),
     ],
     tips: &["nondeterministic_output"],
     run: Run::Manual(|cx, args| attempt::run_query(cx, args, (profile, timeout_ms))),

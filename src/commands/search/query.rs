@@ -9,18 +9,90 @@ use super::attempt::{self, Attempt};
 use super::options::{CommonOptions, parse_limit, parse_properties, without_sigil};
 use super::reply::{Format, write_double, write_properties, write_result_map, write_value};
 use super::{INDEX, READ, error};
+use crate::commands::geo::UNIT;
 use crate::commands::{Arg, CommandError, CommandResult, CommandSpec, Run};
 use crate::server::search::Index;
 
 pub(super) const QUERY: Arg = Arg::string("query");
 pub(super) const LIMIT: Arg =
     Arg::block("limit", &[Arg::integer("offset"), Arg::integer("num")]).token("LIMIT").optional();
-pub(super) const PARAMS: Arg =
-    Arg::block("params", &[Arg::integer("nargs"), Arg::string("name_or_value").multiple()])
-        .token("PARAMS")
-        .optional();
+pub(super) const PARAMS: Arg = Arg::block(
+    "params",
+    &[
+        Arg::integer("nargs"),
+        Arg::block("parameter", &[Arg::string("name"), Arg::string("value")]).multiple(),
+    ],
+)
+.token("PARAMS")
+.optional();
 pub(super) const DIALECT: Arg = Arg::integer("dialect").token("DIALECT").optional();
-pub(super) const OTHERS: Arg = Arg::string("option").optional().multiple();
+pub(super) const COUNT: Arg = Arg::integer("count");
+pub(super) const PROPERTY: Arg = Arg::string("property");
+pub(super) const AS_NAME: Arg = Arg::string("name").token("AS").optional();
+pub(super) const PROPERTIES: Arg = Arg::block("properties", &[PROPERTY, AS_NAME]).multiple();
+pub(super) const ORDER: Arg =
+    Arg::one_of("order", &[Arg::pure_token("asc", "ASC"), Arg::pure_token("desc", "DESC")])
+        .optional();
+pub(super) const LANGUAGE: Arg = Arg::string("language").token("LANGUAGE").optional();
+pub(super) const SCORER: Arg = Arg::one_of(
+    "scorer",
+    &[
+        Arg::pure_token("bm25std", "BM25STD"),
+        Arg::pure_token("bm25std-norm", "BM25STD.NORM"),
+        Arg::pure_token("bm25std-tanh", "BM25STD.TANH"),
+        Arg::pure_token("bm25", "BM25"),
+        Arg::pure_token("tfidf", "TFIDF"),
+        Arg::pure_token("tfidf-docnorm", "TFIDF.DOCNORM"),
+        Arg::pure_token("dismax", "DISMAX"),
+        Arg::pure_token("docscore", "DOCSCORE"),
+        Arg::pure_token("hamming", "HAMMING"),
+    ],
+)
+.token("SCORER")
+.optional();
+
+// Each of these groups of common options fits on one line of the command reference.
+pub(super) const MATCHING: Arg = Arg::block(
+    "matching",
+    &[
+        Arg::pure_token("verbatim", "VERBATIM").optional(),
+        Arg::pure_token("nostopwords", "NOSTOPWORDS").optional(),
+        Arg::integer("slop").token("SLOP").optional(),
+        Arg::pure_token("inorder", "INORDER").optional(),
+        LANGUAGE,
+    ],
+);
+pub(super) const SCOPE: Arg = Arg::block(
+    "scope",
+    &[
+        Arg::block("infields", FIELDS).token("INFIELDS").optional(),
+        Arg::block("inkeys", &[COUNT, Arg::string("key").multiple()]).token("INKEYS").optional(),
+    ],
+);
+pub(super) const EXECUTION: Arg = Arg::block(
+    "execution",
+    &[
+        Arg::integer("milliseconds").token("TIMEOUT").optional(),
+        Arg::one_of(
+            "format",
+            &[Arg::pure_token("string", "STRING"), Arg::pure_token("expand", "EXPAND")],
+        )
+        .token("FORMAT")
+        .optional(),
+        Arg::one_of(
+            "total",
+            &[
+                Arg::pure_token("withcount", "WITHCOUNT"),
+                Arg::pure_token("withoutcount", "WITHOUTCOUNT"),
+            ],
+        )
+        .optional(),
+    ],
+);
+
+const FIELD: Arg = Arg::string("field");
+const FIELDS: &[Arg] = &[COUNT, FIELD.multiple()];
+const EXCERPT_FIELDS: Arg = Arg::block("fields", FIELDS).token("FIELDS").optional();
 
 static SEARCH: CommandSpec = CommandSpec {
     name: "ft.search",
@@ -29,17 +101,77 @@ static SEARCH: CommandSpec = CommandSpec {
         INDEX,
         QUERY,
         Arg::pure_token("nocontent", "NOCONTENT").optional(),
-        Arg::pure_token("withscores", "WITHSCORES").optional(),
-        Arg::block("return", &[Arg::integer("count"), Arg::string("property").multiple()])
-            .token("RETURN")
-            .optional(),
-        Arg::block("sortby", &[Arg::string("field"), Arg::pure_token("desc", "DESC").optional()])
-            .token("SORTBY")
-            .optional(),
+        Arg::block(
+            "scores",
+            &[
+                Arg::pure_token("withscores", "WITHSCORES"),
+                Arg::pure_token("explainscore", "EXPLAINSCORE").optional(),
+            ],
+        )
+        .optional(),
+        Arg::pure_token("withpayloads", "WITHPAYLOADS").optional(),
+        Arg::pure_token("withsortkeys", "WITHSORTKEYS").optional(),
+        Arg::block("filter", &[FIELD, Arg::double("min"), Arg::double("max")])
+            .token("FILTER")
+            .optional()
+            .multiple()
+            .multiple_token(),
+        Arg::block(
+            "geofilter",
+            &[
+                FIELD,
+                Arg::double("longitude"),
+                Arg::double("latitude"),
+                Arg::double("radius"),
+                UNIT,
+            ],
+        )
+        .token("GEOFILTER")
+        .optional()
+        .multiple()
+        .multiple_token(),
+        SCOPE,
+        MATCHING,
+        Arg::one_of(
+            "expander",
+            &[
+                Arg::pure_token("default", "DEFAULT"),
+                Arg::pure_token("sbstem", "SBSTEM"),
+                Arg::pure_token("synonym", "SYNONYM"),
+                Arg::pure_token("phonetic", "PHONETIC"),
+            ],
+        )
+        .token("EXPANDER")
+        .optional(),
+        SCORER,
+        Arg::block("return", &[COUNT, PROPERTIES.optional()]).token("RETURN").optional(),
+        Arg::block(
+            "summarize",
+            &[
+                Arg::pure_token("summarize", "SUMMARIZE"),
+                EXCERPT_FIELDS,
+                Arg::integer("fragments").token("FRAGS").optional(),
+                Arg::integer("words").token("LEN").optional(),
+                Arg::string("separator").token("SEPARATOR").optional(),
+            ],
+        )
+        .optional(),
+        Arg::block(
+            "highlight",
+            &[
+                Arg::pure_token("highlight", "HIGHLIGHT"),
+                EXCERPT_FIELDS,
+                Arg::block("tags", &[Arg::string("open"), Arg::string("close")])
+                    .token("TAGS")
+                    .optional(),
+            ],
+        )
+        .optional(),
+        Arg::block("sortby", &[FIELD, ORDER]).token("SORTBY").optional(),
         LIMIT,
+        EXECUTION,
         PARAMS,
         DIALECT,
-        OTHERS,
     ],
     run: Run::Manual(|cx, args| attempt::run_query(cx, args, (search, timeout_ms))),
     ..READ
