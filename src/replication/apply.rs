@@ -266,6 +266,7 @@ impl ApplyQueue {
         if executor.must_wait_for_memory() || executor.must_delay_replay() {
             return Err(Stop::Retry);
         }
+        executor.yield_to_woken_requests()?;
         let bytes = work.as_ref().map_or(0, Work::bytes);
         let result = executor.with_barrier(|executor| {
             // DEBUG RELOAD and the final save would lose what is applied after their snapshot point.

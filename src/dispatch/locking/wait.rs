@@ -42,6 +42,12 @@ impl Executor {
         if self.lock_request().is_next_for(&target) { Ok(()) } else { Err(target.into()) }
     }
 
+    /// Fails until the older requests that have been woken have run. The barrier does not wait for
+    /// them, so work that keeps locking keys under it would starve them.
+    pub fn yield_to_woken_requests(&mut self) -> Result<(), Stop> {
+        self.check_turn(|_| LockTarget::Keyspace(KeyspaceAccess::Values))
+    }
+
     /// Fails if a transaction owns the key. Its shard must be latched.
     pub fn check_key_access(&mut self, key: KeyId) -> Result<(), Stop> {
         match self.keyspace(0).is_in_other_transaction(key) {
