@@ -266,6 +266,7 @@ impl Executor {
             state.visits = (state.visits + earned).saturating_sub(step.visited.max(1) as u64);
             state.needs_another_pass |= step.needs_another_lap;
             state.shards.pop_front();
+            let repeats = repeats || step.has_left_nodes;
             if repeats || !step.has_ended_shard {
                 let repeats = repeats && !step.has_ended_shard;
                 state.shards.push_back(ShardPass { shard, position, repeats });

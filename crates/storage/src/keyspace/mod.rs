@@ -12,6 +12,8 @@ mod layout;
 mod memory;
 mod store;
 mod strings;
+#[cfg(test)]
+mod tests;
 mod tiering;
 mod transaction;
 mod view;

@@ -23,8 +23,14 @@ const STEP_BYTES: usize = 2048;
 /// A smaller value counts as this much work.
 const TRIED_BYTES_MIN: usize = 256;
 
-/// A lap leaves a value after this many nodes, because writes may keep adding more.
-const REPEATS_MAX: u16 = 16_384;
+/// The nodes of a value after which a lap moves on to other keys. The background sweep stays for
+/// about as long as a lap takes, within these limits. The urgent sweep only needs memory, so it
+/// stays for the maximum.
+const REPEATS_MIN: usize = 256;
+const REPEATS_MAX: usize = 16_384;
+
+/// Visiting this many keys takes about as long as compressing a node.
+const VISITS_PER_NODE: usize = 32;
 
 /// The seconds without an access after which an entry is idle.
 pub(super) const IDLE_S: u32 = 10;
@@ -94,6 +100,8 @@ pub struct SweepStep {
     pub spared_bytes: usize,
     /// Another lap may find work even if the keyspace does not change.
     pub needs_another_lap: bool,
+    /// It has left a value whose nodes are due, so the next lap should start at once.
+    pub has_left_nodes: bool,
     /// The step has reached the end of the shard, and has reset the position.
     pub has_ended_shard: bool,
 }
@@ -175,7 +183,12 @@ impl Visitor<'_, '_> {
     }
 
     /// Visits a few buckets. Returns `false` at the end of the lap.
-    fn advance(&mut self, Db { tables, pending, lap, memory, .. }: &mut Db) -> bool {
+    fn advance(&mut self, db: &mut Db) -> bool {
+        let repeats_max = match self.sweep {
+            Sweep::Background => (db.len() / VISITS_PER_NODE).clamp(REPEATS_MIN, REPEATS_MAX),
+            Sweep::Urgent { .. } => REPEATS_MAX,
+        };
+        let Db { tables, pending, lap, memory, .. } = db;
         if (lap.table, lap.cursor) == (0, 0) {
             pending.start_lap();
         }
@@ -193,9 +206,11 @@ impl Visitor<'_, '_> {
                     (left_bytes, change) = (left_bytes + after, change + after - before as i64);
                 }
             });
-            lap.repeats = if has_more { (lap.repeats + 1) % REPEATS_MAX } else { 0 };
+            let stays = has_more && usize::from(lap.repeats) + 1 < repeats_max;
+            lap.repeats = if stays { lap.repeats + 1 } else { 0 };
             self.step.needs_another_lap |= has_more;
-            if lap.repeats == 0 {
+            self.step.has_left_nodes |= has_more && !stays;
+            if !stays {
                 (lap.cursor, lap.table) = (next, lap.table + u16::from(next == 0));
                 lap.left_bytes += left_bytes;
             }
@@ -293,5 +308,35 @@ impl Visitor<'_, '_> {
             Sweep::Urgent { depth: Depth::Unused, .. } => entry.is_idle(),
             Sweep::Urgent { depth: Depth::LeastRecent, .. } => entry.mark_idle(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::Urgency;
+    use crate::keyspace::tests::{SMALL_KEYS, with_crowded_shard};
+
+    #[test]
+    fn background_lap_leaves_long_lists_for_the_other_keys() {
+        with_crowded_shard(|ks, shard| {
+            ks.now_ms += 2000 * u64::from(IDLE_S);
+            let compressor = &mut ks.store.compaction.compressor(Urgency::Low);
+            let mut run_lap = || {
+                let (mut position, mut total) = (SweepPosition::default(), SweepStep::default());
+                while !total.has_ended_shard {
+                    let step = ks.sweep_step(shard, &mut position, Sweep::Background, compressor);
+                    total = SweepStep {
+                        visited: total.visited + step.visited,
+                        has_left_nodes: total.has_left_nodes || step.has_left_nodes,
+                        ..step
+                    };
+                }
+                total
+            };
+            let first = run_lap();
+            assert!(first.has_left_nodes && first.visited as u64 > SMALL_KEYS);
+            assert!((0..20).any(|_| !run_lap().has_left_nodes), "the lists are never finished");
+        });
     }
 }
