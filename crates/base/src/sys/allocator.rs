@@ -4,10 +4,8 @@
 use std::cell::OnceCell;
 use std::ffi::CStr;
 use std::ptr::null_mut;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
-use parking_lot::Mutex;
 use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
 use tikv_jemalloc_ctl::{arenas, background_thread, epoch, raw, stats};
 use tikv_jemalloc_sys::mallctl;
@@ -105,62 +103,11 @@ pub fn thread_balance() -> i64 {
     })
 }
 
-/// The allocation counters of one thread, readable from any thread.
-#[derive(Debug, Clone)]
-pub struct ThreadCounters(Arc<Mutex<CounterSource>>);
-
-#[derive(Debug)]
-enum CounterSource {
-    /// The addresses of the counters in the thread's local storage.
-    Live([usize; 2]),
-    /// The values of the counters when the thread exited.
-    Final([u64; 2]),
-}
-
-/// Replaces the addresses with the final values before the thread's storage is freed.
-struct CounterOwner(ThreadCounters);
-
-impl Drop for CounterOwner {
-    fn drop(&mut self) {
-        let values = self.0.read();
-        *self.0.0.lock() = CounterSource::Final(values);
-    }
-}
-
-impl PartialEq for ThreadCounters {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
-    }
-}
-
-impl ThreadCounters {
-    /// Returns the counters of the calling thread.
-    pub fn current() -> Self {
-        thread_local! {
-            static OWNER: CounterOwner = {
-                // SAFETY: the name ends with a NUL, and both settings are pointers.
-                let address = |name: &[u8]| unsafe { raw::read::<usize>(name) }.ok();
-                let source = address(b"thread.allocatedp\0")
-                    .zip(address(b"thread.deallocatedp\0"))
-                    .map_or(CounterSource::Final([0; 2]), |pair| CounterSource::Live(pair.into()));
-                CounterOwner(ThreadCounters(Arc::new(Mutex::new(source))))
-            };
-        }
-        OWNER.with(|owner| owner.0.clone())
-    }
-
-    /// Returns the total bytes that the thread has allocated and freed.
-    pub fn read(&self) -> [u64; 2] {
-        match &*self.0.lock() {
-            CounterSource::Final(values) => *values,
-            CounterSource::Live(addresses) => addresses.map(|address| {
-                let counter = std::ptr::with_exposed_provenance_mut(address);
-                // SAFETY: the thread cannot end while the lock is held (`CounterOwner`). jemalloc
-                // updates the aligned word with single stores, so a load never sees half of one.
-                unsafe { AtomicU64::from_ptr(counter) }.load(Ordering::Relaxed)
-            }),
-        }
-    }
+/// Returns the addresses of the counters of the bytes that this thread has allocated and freed.
+pub(super) fn counter_addresses() -> Option<[usize; 2]> {
+    // SAFETY: the name ends with a NUL, and both settings are pointers.
+    let address = |name: &[u8]| unsafe { raw::read::<usize>(name) }.ok();
+    Some([address(b"thread.allocatedp\0")?, address(b"thread.deallocatedp\0")?])
 }
 
 /// Returns the unused pages of all arenas to the operating system immediately.

@@ -27,6 +27,7 @@ mod slabs;
 mod spill;
 mod system_memory;
 pub mod temporary;
+mod thread_counters;
 mod time;
 pub mod trim;
 
@@ -43,6 +44,7 @@ pub use size_class::{allocation_bytes, size_class};
 pub use spill::{Extent, SpillArea, SpillWriter};
 pub use system_memory::system_memory_bytes;
 pub use temporary::{TemporaryMemory, kind};
+pub use thread_counters::ThreadCounters;
 pub use time::{cpu_seconds, monotonic_ms, set_clock_offset, system_ms, unix_ms, unix_us};
 
 /// Set to the parent's PID in the environment of a server that must exit with its parent.

@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use tsubame_base::sys::allocator::{self, ThreadCounters, thread_balance};
+use tsubame_base::sys::ThreadCounters;
+use tsubame_base::sys::allocator::{self, thread_balance};
 use tsubame_base::sys::lazy_free::PendingFrees;
 use tsubame_base::sys::temporary::{self, Kind, ThreadRole, kind};
 use tsubame_base::sys::{TemporaryMemory, large_allocs, monotonic_ms};
@@ -432,8 +433,7 @@ mod tests {
     /// Regression test: keys were evicted for log chunks that the replication thread had already
     /// freed.
     #[test]
-    #[cfg(feature = "jemalloc")]
-    #[expect(unsafe_code, reason = "unit tests do not use jemalloc as the global allocator")]
+    #[expect(unsafe_code, reason = "unit tests do not use the allocator of the server")]
     fn frees_are_accounted_immediately_and_only_once() {
         use std::alloc::{GlobalAlloc, Layout};
         use std::sync::atomic::AtomicPtr;
