@@ -189,6 +189,7 @@ pub(super) fn aggregate(
     let (total, mut id) = (pipeline.total(), 0);
     if rows.len() == count {
         (cursor.timeout_ms, cursor.query) = (attempt.timeout_ms, attempt.cluster_query.take());
+        cursor.is_expanded = common.format == Format::Expand;
         cursor.keep(pipeline, attempt.source.take().and_then(|source| source.1));
         id = open_cursor(attempt, &index, cursor)?;
     }
@@ -298,12 +299,13 @@ fn read_cursor(
     let mut cursor = cursors.remove(&id).ok_or_else(cursor_not_found)?;
     let rows = rows?;
     let (is_open, total) = (rows.len() == count, if rows.is_empty() { 0 } else { total });
+    let format = if cursor.is_expanded { Format::Expand } else { Format::Text };
     if is_open {
         cursor.keep(pipeline, snapshot);
         cursors.insert(id, cursor);
     }
     drop(cursors);
-    write_page(reply, total, &rows, (if is_open { id } else { 0 }, Format::Text));
+    write_page(reply, total, &rows, (if is_open { id } else { 0 }, format));
     Ok(())
 }
 

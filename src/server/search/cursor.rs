@@ -20,6 +20,8 @@ pub struct Cursor {
     pub count: usize,
     /// The `TIMEOUT` of the query, which applies to each read.
     pub timeout_ms: Option<u64>,
+    /// The query has `FORMAT EXPAND`.
+    pub is_expanded: bool,
     /// In a cluster, the query with which the shards read further documents.
     pub query: Option<Arc<ClusterQuery>>,
     idle_max: Duration,
@@ -49,6 +51,7 @@ impl Cursor {
             pipeline: None,
             count,
             timeout_ms: None,
+            is_expanded: false,
             query: None,
             idle_max,
             used_at,

@@ -173,6 +173,19 @@ fn row_of_a_cursor_has_one_version_of_its_document() {
     }
 }
 
+#[test]
+fn later_pages_of_a_cursor_have_the_format_of_the_first() {
+    let server = start(&[]);
+    let client = &mut server.client();
+    run(client, &["HELLO 3", super::CREATE]);
+    super::fill(client, 3);
+    let first =
+        call(client, "FT.AGGREGATE i * LOAD 1 @n WITHCURSOR COUNT 1 FORMAT EXPAND DIALECT 3");
+    let cursor = first.trim_end_matches(']').rsplit(':').next().expect("an ID");
+    let second = call(client, &format!("FT.CURSOR READ i {cursor}"));
+    assert!(first.contains("EXPAND") && second.contains("EXPAND"), "{first} {second}");
+}
+
 /// The first writes are pending when the workers of the replica start to share the rest.
 #[test]
 fn replica_with_several_indexes_applies_a_mixed_batch() {
