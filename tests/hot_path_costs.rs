@@ -631,6 +631,18 @@ fn small_collections_are_not_built_or_emptied_one_element_at_a_time() {
     assert!(allocations < 50, "SPOP: {allocations} allocations");
 }
 
+/// A handover to the search pool allocates the request, the job and the reply.
+#[test]
+fn short_dictionary_and_synonyms_are_dumped_on_the_worker() {
+    let stream = &mut *lock_server();
+    run(stream, "FT.DICTADD words one two");
+    run(stream, "FT.CREATE synonyms PREFIX 1 synonym: SCHEMA text TEXT");
+    let counts = ["FT._LIST", "FT.DICTDUMP words", "FT.SYNDUMP synonyms"]
+        .map(|command| increase(&ALLOCATIONS, || run(stream, command)));
+    run(stream, "FT.DROPINDEX synonyms");
+    assert!(counts.iter().all(|count| *count <= counts[0] + 3), "{counts:?}");
+}
+
 /// Counts the instructions of a server under Callgrind, for the loops that allocate nothing.
 struct CountedServer {
     server: support::Server,
@@ -756,4 +768,41 @@ fn instructions_counted_by_valgrind_do_not_grow_with_the_shards() {
     });
     let count = counts.min().expect("there are several runs");
     assert!(count < 2_000_000, "a read with a full tracking table: {count} instructions");
+}
+
+/// Each command is compared with another one that has to do the same work.
+#[test]
+#[ignore = "needs valgrind"]
+fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
+    let _exclusive = lock_server();
+    let options = ["--threads", "2", "--hz", "1", "--string-compression", "no"];
+    let server = support::Server::start(&options);
+    let fill = "for i = 1, 120 do
+            redis.call('ZADD', 'zset', i + 0.5, 'm' .. i)
+            redis.call('HSET', 'hash', 'm' .. i, i + 0.5)
+            for j = 1, 20 do redis.call('SADD', 'ints:' .. j, i) end
+            for j = 1, 100 do redis.call('RPUSH', 'list', j) end
+        end";
+    server.client().call(&["EVAL", fill, "0"]);
+    let mut server = CountedServer::restart(server, &options);
+    let mut clients = Vec::from_iter((0..300).map(|_| server.server.client()));
+    let id = clients[299].call(&["CLIENT", "ID"]).to_string().replace(':', "");
+    let ints = String::from_iter((1..=20).map(|n| format!(" ints:{n}")));
+    let trim = "COPY list copy REPLACE; EVAL redis.call('LTRIM',KEYS[1],@,-1) 1 copy";
+    let pairs: [([&str; 2], f64); _] = [
+        (["ZSCAN zset 0", "HSCAN hash 0"], 1.3),
+        ([&format!("SUNION{ints}"), &format!("SINTER{ints}")], 1.5),
+        (["SORT list BY nosort LIMIT 3500 1", "LRANGE list 3500 3500"], 1.3),
+        ([&trim.replace('@', "3500"), &trim.replace('@', "1")], 2.5),
+        ([&format!("CLIENT LIST ID {id}"), "CLIENT INFO"], 1.4),
+    ];
+    for (pair, ratio_max) in pairs {
+        // Background work can add to a count.
+        let is_similar = (0..3).any(|_| {
+            let [count, reference] = pair.map(|commands| server.instructions(commands) as f64);
+            eprintln!("{:.40}: {count} and {reference} instructions", pair[0]);
+            count <= ratio_max * reference
+        });
+        assert!(is_similar, "{}", pair[0]);
+    }
 }

@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use tsubame_base::CompactSort;
 use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, ObjType};
+use tsubame_types::intset::Intset;
 use tsubame_types::listpack::Value;
 use tsubame_types::set::{LiveSet, Set, SetLimits};
 
@@ -81,7 +82,7 @@ fn sunion(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let operands = keys.operands(&cx.ks)?;
     offload_if_expensive(union_steps(&operands), cx.can_offload)?;
     let mut digits = itoa::Buffer::new();
-    if operands.iter().flatten().all(|set| matches!(set.stored(), Set::Intset(_))) {
+    if operands.iter().flatten().all(|set| as_intset(*set).is_some()) {
         // Intsets are small, so build the union as a set to return it in sorted order.
         let result = build_union(&operands, &SetLimits::default());
         cx.reply.set(result.len());
@@ -147,6 +148,10 @@ impl<'a> Operand<'a> for LiveSet<'a> {
     fn members(self) -> impl Iterator<Item = Value<'a>> {
         self.iter()
     }
+}
+
+fn as_intset(set: LiveSet<'_>) -> Option<&Intset> {
+    if let Set::Intset(ints) = set.stored() { Some(ints) } else { None }
 }
 
 fn is_same(a: LiveSet<'_>, b: LiveSet<'_>) -> bool {
@@ -271,6 +276,11 @@ pub(super) fn build_union(operands: &[Option<LiveSet<'_>>], limits: &SetLimits) 
                 result.put(member, expiry, limits);
             }
         }
+    } else if sets().all(|set| as_intset(set).is_some()) {
+        // A binary search in the result is faster than hashing each member.
+        sets().filter_map(as_intset).flat_map(Intset::iter).for_each(|int| {
+            result.add_value(Value::Int(int), limits);
+        });
     } else if largest > limits.intset_entries.max(limits.listpack_entries) {
         // The result is a hash table, which deduplicates as fast as `visit_union` does.
         result.convert_for_size_hint(b"", largest, limits);
