@@ -24,10 +24,6 @@ const BACKOFF_FACTOR: u64 = 100;
 const BACKOFF_MS_MIN: u64 = 10_000;
 /// A trim starts a pass at this fraction of the thresholds.
 const TRIM_DIVISOR: u64 = 8;
-
-/// The first trim waits until the server has run for this long, or uses this much memory.
-const STARTUP_MS: u64 = 1000;
-const STARTUP_BYTES: u64 = 16 << 20;
 /// Near `maxmemory`, dirty pages are purged if they exceed one part in this many of the limit.
 const DIRTY_DIVISOR: u64 = 64;
 const DIRTY_BYTES_MIN: u64 = 1 << 20;
@@ -216,10 +212,8 @@ impl Controller {
 
     /// Starts or continues a trim, one step for each tick. See [`tsubame_base::sys::trim`].
     fn advance_trim(&mut self, server: &Server) {
-        // The code that starts the server must not add to the peak of one that fills up at once.
-        let is_new = unix_ms() < server.status.started_ms + STARTUP_MS
-            && server.memory.accounting.used() < STARTUP_BYTES;
-        if is_new || server.status.is_starting() {
+        let now_ms = unix_ms();
+        if now_ms < server.status.started_ms + 1000 || server.status.is_starting() {
             return;
         }
         self.trim = match self.trim {
