@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
-use tsubame_base::shard::KeyspaceAccess;
+use tsubame_base::shard::{KeyspaceAccess, LockRequest};
 use tsubame_base::shared_bytes::LONG_BYTES;
 
 use super::admission::redirect;
@@ -203,6 +203,11 @@ fn handle_stop(call: &mut Call<'_>, stop: Stop) -> Result<(), WaitReason> {
     let mut reason = match stop {
         Stop::Reject(error) => return reject(call, *error),
         Stop::Wait(reason @ (WaitReason::Completion | WaitReason::Blocked)) => return Err(reason),
+        Stop::Wait(reason @ WaitReason::Backpressure) => {
+            // This can last long, so other requests must not queue behind it.
+            call.executor.effects.locks.request.iter_mut().for_each(LockRequest::release);
+            reason
+        }
         Stop::Wait(reason) => reason,
         Stop::Lock(target) => {
             call.executor.queue_request(*target, move || Message::Wake(conn));

@@ -120,6 +120,8 @@ impl<O: Output> LargeCopies<O> {
         let Some(copy) = self.first() else { return Ok(false) };
         let _copy_guard = copy.copy_lock.try_lock().ok_or(Stop::Retry)?;
         if copy.must_pause() {
+            // Its turn in the lock table must not delay others while it waits for the destination.
+            executor.effects.locks.reset();
             return Err(Stop::Retry);
         }
         let (server, name) = (executor.server.clone(), copy.state.lock().key.clone());
