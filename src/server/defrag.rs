@@ -175,10 +175,12 @@ impl Controller {
             server.engine.store.compaction.memory_limit()
         });
         let max = config.active_defrag_cycle_max.get();
-        // A container that is sized for the limit has little room beyond it.
+        // A container that is sized for the limit has little room beyond it, and a pass frees
+        // memory only near its end.
         let limit = server.engine.store.compaction.memory_limit();
         let is_urgent = is_forced
-            || limit > 0 && allocator::arena_pages().map(|[active, _]| active).sum::<u64>() > limit;
+            || limit > 0
+                && allocator::arena_pages().map(|[active, _]| active).sum::<u64>() > limit / 4 * 3;
         let effort = |it: Fragmentation| if is_urgent { max } else { it.cpu_percent(config) };
         // A part is locked while its worker runs a slice.
         let is_complete = |part: &Arc<Mutex<WorkerPass>>| {
