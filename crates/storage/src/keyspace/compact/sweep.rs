@@ -24,8 +24,8 @@ const STEP_BYTES: usize = 2048;
 const TRIED_BYTES_MIN: usize = 256;
 
 /// The nodes of a value after which a lap moves on to other keys. The background sweep stays for
-/// about as long as a lap takes, within these limits. The urgent sweep only needs memory, so it
-/// stays for the maximum.
+/// about as long as the other keys take, within these limits. The urgent sweep only needs memory,
+/// so it stays for the maximum.
 const REPEATS_MIN: usize = 256;
 const REPEATS_MAX: usize = 16_384;
 
@@ -119,7 +119,13 @@ impl Keyspace<'_> {
         let ShardData { dbs, staged, locked, .. } = self.shard_mut(shard);
         let step = SweepStep::default();
         let only_db = if let Sweep::Urgent { only_db, .. } = sweep { only_db } else { None };
-        let mut visitor = Visitor { store, sweep, clock, now_ms, locked, compressor, step };
+        let repeats_max = match sweep {
+            Sweep::Background => dbs.values().map(Db::len).sum::<usize>() / VISITS_PER_NODE,
+            Sweep::Urgent { .. } => REPEATS_MAX,
+        };
+        let repeats_max = repeats_max.clamp(REPEATS_MIN, REPEATS_MAX);
+        let mut visitor =
+            Visitor { store, sweep, clock, now_ms, repeats_max, locked, compressor, step };
         for _ in 0..STEP_BUCKETS {
             let dbs = if position.is_in_staged { staged.as_deref_mut() } else { Some(&mut *dbs) };
             let first = position.db.max(only_db.unwrap_or(0));
@@ -154,6 +160,7 @@ struct Visitor<'a, 'c> {
     sweep: Sweep,
     clock: AccessClock<'a>,
     now_ms: u64,
+    repeats_max: usize,
     locked: &'a LockedKeys,
     compressor: &'a mut Compressor<'c>,
     step: SweepStep,
@@ -183,12 +190,7 @@ impl Visitor<'_, '_> {
     }
 
     /// Visits a few buckets. Returns `false` at the end of the lap.
-    fn advance(&mut self, db: &mut Db) -> bool {
-        let repeats_max = match self.sweep {
-            Sweep::Background => (db.len() / VISITS_PER_NODE).clamp(REPEATS_MIN, REPEATS_MAX),
-            Sweep::Urgent { .. } => REPEATS_MAX,
-        };
-        let Db { tables, pending, lap, memory, .. } = db;
+    fn advance(&mut self, Db { tables, pending, lap, memory, .. }: &mut Db) -> bool {
         if (lap.table, lap.cursor) == (0, 0) {
             pending.start_lap();
         }
@@ -206,7 +208,7 @@ impl Visitor<'_, '_> {
                     (left_bytes, change) = (left_bytes + after, change + after - before as i64);
                 }
             });
-            let stays = has_more && usize::from(lap.repeats) + 1 < repeats_max;
+            let stays = has_more && usize::from(lap.repeats) + 1 < self.repeats_max;
             lap.repeats = if stays { lap.repeats + 1 } else { 0 };
             self.step.needs_another_lap |= has_more;
             self.step.has_left_nodes |= has_more && !stays;
