@@ -58,7 +58,14 @@ fn end_mask(end: u64) -> u8 {
 
 fn popcount(bytes: &[u8]) -> u64 {
     #[cfg(target_arch = "x86_64")]
-    if std::arch::is_x86_feature_detected!("avx2") {
+    if std::arch::is_x86_feature_detected!("avx512vpopcntdq") {
+        #[target_feature(enable = "avx512vpopcntdq")]
+        fn popcount_avx512(bytes: &[u8]) -> u64 {
+            popcount_generic(bytes)
+        }
+        // SAFETY: support for this extension was detected above.
+        return unsafe { popcount_avx512(bytes) };
+    } else if std::arch::is_x86_feature_detected!("avx2") {
         #[target_feature(enable = "avx2")]
         fn popcount_avx2(bytes: &[u8]) -> u64 {
             popcount_generic(bytes)

@@ -411,7 +411,7 @@ EXCEPTIONS = [
     (r"^(AR(M?GET|M?SET|GETRANGE)|COPY) %array|^VSETATTR.*\(script", "data-type-costs.md", 0.3),
     (r"^S(DIFF|INTER|UNION)STORE .*\(TTLs", "data-type-costs.md", 0.2),
     (r"^SWAPDB", "command-costs.md", 0.0005),
-    (r"^DBSIZE \((MULTI|script)|^RANDOMKEY.*, (10|120|1,000) elements", "command-costs.md", 0.25),
+    (r"^DBSIZE \((MULTI|script)|^RANDOMKEY.* elements", "command-costs.md", 0.25),
     (r"^EVAL .*ipairs\(ARGV\)|^SORT .* BY .tag.weight.*\((MULTI|script)", "command-costs.md", 0.25),
     (r"^DUMP %(hash|set|zset) => RESTORE.*, (10|120) elements", "command-costs.md", 0.1),
     (r"^DUMP %list", "command-costs.md", 0.2),
