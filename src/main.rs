@@ -17,6 +17,15 @@ static ALLOCATOR: tsubame_base::sys::Allocator = tsubame_base::sys::Allocator;
 #[unsafe(link_section = ".init_array.00101")]
 static BEFORE_MAIN: extern "C" fn() = tsubame_base::sys::huge_pages::suspend;
 
+/// Replaces the function of the C library for the crate `geo`. The packages must run on glibc 2.34,
+/// but the linker would choose the version of glibc 2.35.
+#[cfg(target_env = "gnu")]
+#[expect(unsafe_code, reason = "it has the signature and the meaning of the C function")]
+#[unsafe(no_mangle)]
+extern "C" fn hypot(x: f64, y: f64) -> f64 {
+    libm::hypot(x, y)
+}
+
 fn main() -> ExitCode {
     process::title::prepare();
     commands::value_types::register(&[]);

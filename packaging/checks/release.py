@@ -64,9 +64,9 @@ def check_archive(server: Path, work: Path) -> None:
     archive = Path(run(PACKAGE, "archive", out, env=environment).strip())
     run(PACKAGE, "checksums", out)
     assert run("sha256sum", "--check", "SHA256SUMS", cwd=out) == f"{archive.name}: OK\n"
-    # This binary was not built for a release, so it may need the glibc of this machine.
+    # Releases are built on Debian 12. On another system, the binary may need the glibc of that system.
     glibc = os.confstr("CS_GNU_LIBC_VERSION").split()[1]
-    run(RELEASE, "test", archive, env=os.environ | {"TSUBAME_GLIBC": glibc})
+    run(RELEASE, "test", archive, env=os.environ | ({} if glibc == "2.36" else {"TSUBAME_GLIBC": glibc}))
 
     prefix = root / "usr/local"
     prefix.mkdir(parents=True)

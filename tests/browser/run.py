@@ -148,7 +148,8 @@ class Tests(BrowsingTests, ClusterTests, EditingTests, GroupTests):
             redis("XGROUP", "CREATE", "gone", "billing", "$", "MKSTREAM")
             for number in range(8):
                 redis("SET", number, "value")
-            expect(cells).to_have_text(["gone", "0", "ok", "0", "0", "5", "5", re.compile(r"\d.*s"), "3"])
+            # One of the five entries is the gap.
+            expect(cells).to_have_text(["gone", "0", "full", "0", "0", "5", "5", re.compile(r"\d.*s"), "4"])
             assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
             redis("SET", "gone", "not a stream")
             redis("DEL", 0)
