@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{Cluster, Output};
+use crate::NodeId;
 use crate::message::{Message, MessageType};
 use crate::node::{LinkId, NodeKey};
 use crate::settings::Millis;
@@ -23,6 +24,8 @@ pub struct Link {
     pub local_ip: String,
     /// The peer supports ping extensions.
     pub supports_extensions: bool,
+    /// The sender of the last full message, which may be an unknown node.
+    pub sender_id: Option<NodeId>,
     pub queue: Arc<QueueState>,
 }
 
@@ -68,6 +71,7 @@ impl Cluster {
             peer_ip,
             local_ip,
             supports_extensions: false,
+            sender_id: None,
             queue: Arc::default(),
         })
     }
@@ -156,6 +160,7 @@ impl Cluster {
             peer_ip: address.ip.clone(),
             local_ip: String::new(),
             supports_extensions: false,
+            sender_id: None,
             queue: Arc::default(),
         });
         let node = self.node_mut(key);

@@ -51,15 +51,17 @@ impl Cluster {
 
     /// Handles a light message. It has no sender field, so the link must identify the sender.
     fn handle_light_message(&mut self, link: LinkId, body: &Body) {
-        let sender = self.links.get(&link).and_then(|link| link.node);
-        let Some(sender) = sender.filter(|key| !self.node(*key).has_flag(NodeFlags::HANDSHAKE))
-        else {
+        let Some(id) = self.links.get(&link).and_then(|link| link.sender_id) else {
             tracing::info!(?link, "Closing link that sent a lightweight message as its first");
             self.close_link(link);
             return;
         };
-        self.record_contact(sender);
-        self.deliver(body);
+        // A node that has joined may not know the sender yet. As for a full message, that is no
+        // reason to close the link.
+        if let Some(sender) = self.find(&id).filter(|key| !self.is_myself(*key)) {
+            self.record_contact(sender);
+            self.deliver(body);
+        }
     }
 
     fn record_contact(&mut self, sender: NodeKey) {
@@ -157,15 +159,10 @@ impl Cluster {
     /// Returns the known node that sent a message, and associates an inbound link with it on the
     /// first one. Returns `Err` if the link is closed.
     fn identify_sender(&mut self, link: LinkId, header: &Header) -> Result<Option<NodeKey>, ()> {
-        if header.message_flags.intersects(MessageFlags::EXTENSIONS)
-            && let Some(state) = self.links.get_mut(&link)
-        {
-            state.supports_extensions = true;
-        }
-        let (bound, inbound) = match self.links.get(&link) {
-            Some(state) => (state.node, state.inbound),
-            None => return Err(()),
-        };
+        let state = self.links.get_mut(&link).ok_or(())?;
+        state.supports_extensions |= header.message_flags.intersects(MessageFlags::EXTENSIONS);
+        state.sender_id = Some(header.sender);
+        let (bound, inbound) = (state.node, state.inbound);
         let known = bound.filter(|key| !self.node(*key).has_flag(NodeFlags::HANDSHAKE));
         if let Some(key) = known {
             if inbound && self.node(key).id != header.sender {

@@ -7,9 +7,9 @@ use rand::Rng;
 
 use super::simulation::Simulation;
 use super::with_seeds;
-use crate::message::Extension;
+use crate::message::{Body, Extension, Message};
 use crate::settings::{AnnounceSettings, ClientAnnounce};
-use crate::state::{AdminError, Cluster, SetSlot};
+use crate::state::{AdminError, Cluster, Output, SetSlot};
 
 #[test]
 fn nodes_converge_and_get_unique_epochs() {
@@ -376,5 +376,23 @@ fn primary_lookup_ends_if_the_chain_leads_into_a_cycle() {
             cluster.node_mut(keys[replica]).replica_of = Some(keys[primary]);
         }
         assert!(keys[1..].contains(&cluster.primary_of(keys[0])));
+    });
+}
+
+/// Regression test: a new node closed the link, and the publisher lost its queued messages.
+#[test]
+fn light_message_of_an_unknown_node_leaves_its_link_open() {
+    with_seeds(1, |mut sim| {
+        let [old, new] = [(); 2].map(|()| sim.add_node(|_| {}));
+        let body = Body::Publish { sharded: false, channel: b"c".into(), message: b"m".into() };
+        let full = sim.nodes[old].cluster.build_message(body.clone());
+        let light = Message { header: None, body };
+        let cluster = &mut sim.nodes[new].cluster;
+        for (messages, stays_open) in [([&full, &light], true), ([&light, &full], false)] {
+            let link = cluster.on_accepted(1, "10.0.0.1".into(), "10.0.0.2".into());
+            messages.into_iter().for_each(|message| cluster.on_message(1, link, 0, message));
+            assert_eq!(cluster.link(link).is_some(), stays_open);
+        }
+        assert!(!cluster.outputs.iter().any(|it| matches!(it, Output::Publish { .. })));
     });
 }
