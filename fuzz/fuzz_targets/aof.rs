@@ -11,10 +11,9 @@ fuzz_target!(|input: (u16, &[u8])| {
     let (cut, log) = (usize::from(input.0), input.1);
     // The parts of a change feed's message are read without further checks.
     if let Some(Message { action: Action::Add(record), .. }) = Message::parse(log) {
-        assert_eq!(
-            Record::parse_list(&Record::write_list([record].into_iter())),
-            Some(vec![record])
-        );
+        let mut list = Vec::new();
+        Record::write_list([record].into_iter(), &mut list);
+        assert_eq!(Record::parse_list(&list), Some(vec![record]));
     }
     for record in Record::parse_list(log).into_iter().flatten() {
         assert!(

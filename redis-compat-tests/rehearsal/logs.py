@@ -27,6 +27,7 @@ NO_SPACE = ("Error writing to the AOF file: No space left", "AOF write error loo
             "|Could not save the consensus state|The consensus voter has stopped"
             "|Failed to save the cluster configuration file|Cluster config updated even though"
             "|Failed opening the temp RDB file|Write error while saving the DB).*No space left",
+            "Failed to spill the replication buffer.*are reserved for persistence",
             "Background saving error", "The disk is nearly full", "This node is sick: its disk",
             FEED_DELAYED + ".* replied: -?MISCONF",
             "Not sending published messages to replicas until the AOF is writable")
