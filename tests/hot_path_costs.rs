@@ -794,6 +794,7 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
         ([&format!("SUNION{ints}"), &format!("SINTER{ints}")], 1.5),
         (["SORT list BY nosort LIMIT 3500 1", "LRANGE list 3500 3500"], 1.3),
         ([&trim.replace('@', "3500"), &trim.replace('@', "1")], 2.5),
+        (["EVAL redis.call('LREM',KEYS[1],0,-1) 1 list", "LREM list 0 -1"], 1.5),
         ([&format!("CLIENT LIST ID {id}"), "CLIENT INFO"], 1.4),
     ];
     for (pair, ratio_max) in pairs {
