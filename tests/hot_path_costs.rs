@@ -704,6 +704,7 @@ fn instructions_counted_by_valgrind_do_not_grow_with_the_value() {
         for i = 1, tonumber(ARGV[2]) do
             redis.call('XADD', 'pending', i .. '-0', 'field', i)
             redis.call('XGROUP', 'CREATECONSUMER', 'consumers', 'g', i)
+            redis.call('XGROUP', 'CREATE', 'groups', i, 0, 'MKSTREAM')
             redis.call('ZADD', 'zset', i, i)
             redis.call('SET', i, 'short')
             redis.call('APPEND', 'long', 'x')
@@ -722,6 +723,7 @@ fn instructions_counted_by_valgrind_do_not_grow_with_the_value() {
         "XINFO STREAM pending",
         "XINFO STREAM consumers",
         "XGROUP CREATECONSUMER pending g new; XGROUP DELCONSUMER pending g new",
+        "XDELEX groups DELREF IDS 1 1-0",
         "RANDOMKEY",
         "ZINTERCARD 1 zset",
         "TS.RANGE series - + FILTER_BY_TS 50",
@@ -760,6 +762,9 @@ fn instructions_counted_by_valgrind_do_not_grow_with_the_shards() {
         let count = server.instructions(commands);
         assert!(count < 2_000_000, "{commands}: {count} instructions");
     }
+    // This one has to visit them.
+    let count = server.instructions("SWAPDB 0 1");
+    assert!(count < 8_000_000, "SWAPDB: {count} instructions");
     let keys = String::from_iter((0..500).map(|n| format!(" {n}")));
     server.instructions(&format!("CLIENT TRACKING ON; MGET{keys}"));
     let counts = (0..5).map(|n| {
@@ -775,18 +780,27 @@ fn instructions_counted_by_valgrind_do_not_grow_with_the_shards() {
 #[ignore = "needs valgrind"]
 fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
     let _exclusive = lock_server();
-    let options = ["--threads", "2", "--hz", "1", "--string-compression", "no"];
+    let options = "--threads 2 --hz 1 --string-compression no --enable-debug-command yes";
+    let options = Vec::from_iter(options.split(' '));
     let server = support::Server::start(&options);
     let fill = "for i = 1, 120 do
             redis.call('ZADD', 'zset', i + 0.5, 'm' .. i)
             redis.call('HSET', 'hash', 'm' .. i, i + 0.5)
             for j = 1, 20 do redis.call('SADD', 'ints:' .. j, i) end
             for j = 1, 100 do redis.call('RPUSH', 'list', j) end
-        end";
+            for j = 1, 20 do redis.call('HSET', 'expired', 20 * i + j, 1) end
+        end
+        redis.call('SETBIT', 'bits', 400000, 1)
+        redis.call('ARSET', 'array', 0, 'text')";
     server.client().call(&["EVAL", fill, "0"]);
     let mut server = CountedServer::restart(server, &options);
     let mut clients = Vec::from_iter((0..300).map(|_| server.server.client()));
     let id = clients[299].call(&["CLIENT", "ID"]).to_string().replace(':', "");
+    let fields = String::from_iter((21..2421).map(|n| format!(" {n}")));
+    for line in ["DEBUG SET-ACTIVE-EXPIRE 0", &format!("HPEXPIRE expired 1 FIELDS 2400{fields}")] {
+        clients[0].call(&Vec::from_iter(line.split(' ')));
+    }
+    let restore = "EVAL redis.call('RESTORE','copy',0,redis.call('DUMP','list'),'REPLACE') 0";
     let ints = String::from_iter((1..=20).map(|n| format!(" ints:{n}")));
     let trim = "COPY list copy REPLACE; EVAL redis.call('LTRIM',KEYS[1],@,-1) 1 copy";
     let pairs: [([&str; 2], f64); _] = [
@@ -794,7 +808,12 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
         ([&format!("SUNION{ints}"), &format!("SINTER{ints}")], 1.5),
         (["SORT list BY nosort LIMIT 3500 1", "LRANGE list 3500 3500"], 1.3),
         ([&trim.replace('@', "3500"), &trim.replace('@', "1")], 2.5),
-        (["EVAL redis.call('LREM',KEYS[1],0,-1) 1 list", "LREM list 0 -1"], 1.5),
+        (["EVAL redis.call('LREM',KEYS[1],0,-1) 1 list", "LPOS list -1"], 1.2),
+        (["LREM list 0 -1", "LPOS list -1"], 1.2),
+        (["HGETALL expired", "HGETALL missing"], 1.5),
+        (["BITCOUNT bits", "BITPOS bits 1"], 1.3),
+        ([restore, "DUMP list"], 3.2),
+        (["ARGREP array 0 0 RE n.ne", "ARGREP array 0 0 GLOB n?ne"], 2.3),
         ([&format!("CLIENT LIST ID {id}"), "CLIENT INFO"], 1.4),
     ];
     for (pair, ratio_max) in pairs {
@@ -806,4 +825,6 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
         });
         assert!(is_similar, "{}", pair[0]);
     }
+    let replies = ["HGETALL", "HLEN"].map(|it| clients[0].call(&[it, "expired"]).to_string());
+    assert_eq!(replies, ["[]", ":2400"], "the expired fields must still be stored");
 }

@@ -53,6 +53,9 @@ static ARGREP: CommandSpec = CommandSpec {
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&ARGREP];
 
+/// For a pass of at most this many steps, a fast automaton would take longer to build than it saves.
+const SHORT_PASS_STEPS: usize = 32;
+
 #[derive(Default)]
 struct Request<'a> {
     predicates: Vec<(Kind, &'a [u8])>,
@@ -68,14 +71,15 @@ fn argrep(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let request = Request::parse(&args.from(4))?;
     let found = cx.ks.read::<Array>(&cx.ks.key(args.at(1)));
     let size = found.ok().flatten().map(|it| it.elements.size_of(&range)).unwrap_or_default();
-    let (steps, fixed_steps) = (request.steps(size.count + size.bytes / 16), request.steps(0));
+    let pass_steps = size.count + size.bytes / 16;
+    let (steps, fixed_steps) = (request.steps(pass_steps), request.steps(0));
     // With a limit, the search often ends early. Its full cost counts only after a few steps.
     offload_if_expensive(
         if request.limit.is_some() { fixed_steps } else { steps },
         cx.can_offload,
     )?;
     let (offload, mut used_steps) = (offload_if_expensive(steps, cx.can_offload), 0usize);
-    let (predicates, mut matches) = (request.compile()?, Vec::new());
+    let (predicates, mut matches) = (request.compile(pass_steps <= SHORT_PASS_STEPS)?, Vec::new());
     if let Some(array) = found? {
         array.elements.scan(&range, is_reverse, |index, value| {
             if offload.is_err() {
@@ -171,9 +175,10 @@ impl<'a> Request<'a> {
         steps.fold(0, usize::saturating_add)
     }
 
-    fn compile(&self) -> Result<Vec<Predicate<'a>>, CommandError> {
+    fn compile(&self, is_input_short: bool) -> Result<Vec<Predicate<'a>>, CommandError> {
         let compile = |&(kind, operand): &(Kind, &'a [u8])| {
-            predicate::compile(kind, operand, self.ignores_case).map_err(CommandError::text)
+            predicate::compile(kind, operand, self.ignores_case, is_input_short)
+                .map_err(CommandError::text)
         };
         self.predicates.iter().map(compile).collect()
     }

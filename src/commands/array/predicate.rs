@@ -32,6 +32,7 @@ pub(super) fn compile(
     kind: Kind,
     operand: &[u8],
     ignores_case: bool,
+    is_input_short: bool,
 ) -> Result<Predicate<'_>, String> {
     Ok(match (kind, ignores_case) {
         (Kind::Exact, false) => Box::new(move |value| value == operand),
@@ -47,14 +48,18 @@ pub(super) fn compile(
         (Kind::Glob, false) => Box::new(|value| glob::matches(operand, value)),
         (Kind::Glob, true) => Box::new(|value| glob::matches_ignore_case(operand, value)),
         (Kind::Regex, ignores_case) => {
-            let regex = compile_regex(operand, ignores_case)?;
+            let regex = compile_regex(operand, ignores_case, is_input_short)?;
             Box::new(move |value| regex.is_match(value))
         }
     })
 }
 
 /// Compiles an expression that matches bytes. As in Redis, `.` also matches a line feed.
-fn compile_regex(pattern: &[u8], ignores_case: bool) -> Result<Regex, String> {
+fn compile_regex(
+    pattern: &[u8],
+    ignores_case: bool,
+    is_input_short: bool,
+) -> Result<Regex, String> {
     if pattern.is_empty() {
         return Err("regular expression is empty".to_owned());
     }
@@ -72,6 +77,7 @@ fn compile_regex(pattern: &[u8], ignores_case: bool) -> Result<Regex, String> {
     let parsed = translator.build().translate(&text, &parsed);
     let parsed = parsed.map_err(|error| invalid_regex(error.kind()))?;
     let config = Regex::config().nfa_size_limit(Some(AUTOMATON_BYTES_MAX)).utf8_empty(false);
+    let config = config.hybrid(!is_input_short).onepass(false).auto_prefilter(!is_input_short);
     let built = Regex::builder()
         .configure(config.hybrid_cache_capacity(AUTOMATON_BYTES_MAX))
         .build_from_hir(&parsed);

@@ -470,7 +470,11 @@ fn apply(
     let Edit { mut catalog, count, skips_scan, .. } = state;
     let id = announced.map_or(0, |id| if skips_scan { id } else { !id });
     let changes = before.map(|before| catalog.record_changes(&before, unix_ms(), id));
-    replace_indexes(server, catalog);
+    // Only the change of a dictionary has a count.
+    match count {
+        Some(_) => server.search.replace_dictionaries(ks.store, catalog),
+        None => replace_indexes(server, catalog),
+    }
     match &changes {
         Some(changes) => sync::propagate(ks, changes, skips_scan),
         None => sync::record_change(ks),

@@ -165,6 +165,12 @@ impl SearchIndexes {
         catalog.indexes().filter(has_work).for_each(|index| self.indexer.schedule(index));
     }
 
+    /// Like [`SearchIndexes::replace`], for a catalog with the same indexes. The indexer has no work.
+    pub fn replace_dictionaries(&self, store: &Store, catalog: Catalog) {
+        store.set_has_search_indexes(!catalog.is_empty());
+        self.catalog.store(catalog.into());
+    }
+
     /// Returns `true` until the indexes of a start or a full synchronization have been built.
     pub fn is_rebuilding(&self) -> bool {
         let mut rebuilding = self.rebuilding.lock();

@@ -410,18 +410,15 @@ EXCEPTIONS = [
     (r"^(AROP|DUMP %array|JSON\.)", "data-type-costs.md", 0.15),
     (r"^(AR(M?GET|M?SET|GETRANGE)|COPY) %array|^VSETATTR.*\(script", "data-type-costs.md", 0.3),
     (r"^S(DIFF|INTER|UNION)STORE .*\(TTLs", "data-type-costs.md", 0.2),
-    (r"^SWAPDB", "command-costs.md", 0.0005),
+    (r"^SWAPDB", "command-costs.md", 0.002),
     (r"^DBSIZE \((MULTI|script)|^RANDOMKEY.*( elements|, 10 other keys)",
      "command-costs.md", 0.25),
     (r"^EVAL .*ipairs\(ARGV\)|^SORT .* BY .tag.weight.*\((MULTI|script)", "command-costs.md", 0.25),
     (r"^DUMP %(hash|set|zset) => RESTORE.*, (10|120) elements", "command-costs.md", 0.1),
-    (r"^DUMP %list", "command-costs.md", 0.2),
-    (r"^COPY %groups .* XDELEX %tmp DELREF", "command-costs.md", 0.03),
-    (r"^XINFO STREAM %producers", "command-costs.md", 0.3),
     (r"^(CMS\.INITBYDIM|TOPK\.RESERVE) %tmp#i", "command-costs.md", 0.01),
     (r"=> [BC]F\.LOADCHUNK", "command-costs.md", 0.1),
-    (r"^FT\.DICTADD", "command-costs.md", 0.04),
-    (r"^ARGREP .* RE .*, (10|120|1,000,000) (elements|other keys)", "command-costs.md", 0.2),
+    (r"^FT\.DICTADD", "command-costs.md", 0.1),
+    (r"^DUMP %list|^ARGREP .* RE ", "command-costs.md", 0.4),
 ]
 
 

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 use tsubame_types::elements::Item;
 use tsubame_types::hash::{EXPIRING_FIELDS_MAX, Hash, HashLimits, SetOutcome, Ttl};
 use tsubame_types::intset::Intset;
@@ -568,10 +568,19 @@ pub(super) fn check_unique<'v>(
     mut values: impl Iterator<Item = Value<'v>> + Clone,
 ) -> Result<(), RdbError> {
     let mut digits = itoa::Buffer::new();
-    let mut hashes: SmallVec<[u64; 128]> =
-        values.clone().map(|value| hash_bytes(value.bytes(&mut digits))).collect();
-    hashes.sort_unstable();
-    if hashes.is_sorted_by(|a, b| a < b) {
+    let hashes: SmallVec<[u64; 128]> =
+        values.clone().map(|value| hash_bytes(value.bytes(&mut digits)) | 1).collect();
+    // A table with linear probing. Its hash function has a random key.
+    let mut table: SmallVec<[u64; 256]> = smallvec![0; (2 * hashes.len()).next_power_of_two()];
+    let (mask, table) = (table.len() - 1, table.as_mut_slice());
+    let is_new = |&hash: &u64| {
+        let mut at = (hash >> 1) as usize & mask;
+        while table[at] != 0 && table[at] != hash {
+            at = (at + 1) & mask;
+        }
+        std::mem::replace(&mut table[at], hash) == 0
+    };
+    if hashes.iter().all(is_new) {
         return Ok(());
     }
     let mut seen = HashSet::new();

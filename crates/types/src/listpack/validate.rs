@@ -30,10 +30,7 @@ pub(super) fn validate(bytes: &[u8]) -> Result<Option<Listpack>, ListpackError> 
     let mut rewritten: Option<Builder> = None;
     while pos < end {
         let Some(len) = checked_entry_len(&bytes[pos..end]) else { return fail(pos) };
-        let has_backlen = |size| {
-            len + size <= end - pos
-                && bytes[pos + len..pos + len + size] == backlen_of_size(len, size)[..size]
-        };
+        let has_backlen = |size| has_backlen_after(&bytes[pos..end], len, size);
         let size = backlen_size(len);
         if has_backlen(size) {
             if let Some(builder) = &mut rewritten {
@@ -62,14 +59,22 @@ pub(crate) fn count_untrusted(mut entries: &[u8], has_backlens: bool) -> Option<
     let mut count = 0;
     while !entries.is_empty() {
         let len = checked_entry_len(entries)?;
-        entries = entries.get(len..)?;
-        if has_backlens {
-            let size = backlen_size(len);
-            entries = entries.strip_prefix(&backlen_of_size(len, size)[..size])?;
-        }
+        let size = if has_backlens { backlen_size(len) } else { 0 };
+        (!has_backlens || has_backlen_after(entries, len, size)).then_some(())?;
+        entries = entries.get(len + size..)?;
         count += 1;
     }
     Some(count)
+}
+
+/// Returns `true` if the first `len` bytes of `entries` are followed by their backlen of `size` bytes.
+#[inline]
+fn has_backlen_after(entries: &[u8], len: usize, size: usize) -> bool {
+    match entries.get(len..len + size) {
+        // A comparison of slices would call `memcmp` for each entry.
+        Some([byte]) => usize::from(*byte) == len,
+        backlen => backlen == Some(&backlen_of_size(len, size)[..size]),
+    }
 }
 
 /// Returns the declared length of the first entry without its backlen, if its encoding is valid.

@@ -595,10 +595,9 @@ impl Quicklist {
             let old = smallvec![mem::replace(&mut self.nodes[node], copy)];
             self.undo_log.record(|| UndoRecord::NodesReplaced { at: node..node + 1, old });
             records_entries = false;
+        } else if !self.nodes[node].contains(needle) {
+            return 0;
         } else if records_entries {
-            if !self.nodes[node].contains(needle) {
-                return 0;
-            }
             self.save_for_snapshot(node..node + 1);
         }
         let (removed, is_empty) = match &mut self.nodes[node] {

@@ -1,6 +1,6 @@
 //! The consumer groups of a stream, by name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use super::RefPolicy;
@@ -8,6 +8,11 @@ use super::group::Group;
 use super::id::StreamId;
 use super::snapshot_groups::GroupsSnapshot;
 use crate::undo_log::UndoLog;
+
+/// [`Groups::active`] is used for at least this many groups, and for at most 1/N of them. A lookup
+/// by name costs about as much as that many steps of a scan.
+const INDEXED_GROUPS_MIN: usize = 64;
+const ACTIVE_DIVISOR: usize = 16;
 
 /// The information needed to revert one change. Each group logs its internal changes itself.
 pub(super) enum UndoRecord {
@@ -21,6 +26,9 @@ pub(super) enum UndoRecord {
 pub struct Groups {
     pub(super) by_name: BTreeMap<Box<[u8]>, Group>,
     pub(super) undo_log: UndoLog<UndoRecord, GroupsSnapshot>,
+    /// If few of many groups have pending entries, a superset of those. `DELREF` builds it.
+    #[expect(clippy::box_collection, reason = "almost no stream has it")]
+    active: Option<Box<BTreeSet<Box<[u8]>>>>,
 }
 
 /// The entries in a range of IDs that groups refer to.
@@ -51,6 +59,7 @@ impl Groups {
     }
 
     pub fn get_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
+        self.mark_active(name);
         let mut group = self.by_name.get_mut(name);
         if let Some(snapshot) = self.undo_log.snapshot_mut() {
             snapshot.before_change(name, group.as_deref_mut());
@@ -74,6 +83,7 @@ impl Groups {
             snapshot.before_change(name, None);
         }
         self.by_name.insert(name.into(), group);
+        self.mark_active(name);
         self.undo_log.record(|| UndoRecord::Added(name.into()));
         true
     }
@@ -119,16 +129,40 @@ impl Groups {
     /// Removes `id` from the pending entries of every group. Returns `false` if it was not pending
     /// in any.
     pub fn remove_pending(&mut self, id: StreamId) -> bool {
-        let Self { by_name, undo_log } = self;
-        let removed = by_name.iter_mut().filter_map(|(name, group)| {
-            if let Some(snapshot) = undo_log.snapshot_mut() {
-                snapshot.before_change(name, Some(group));
+        let (Self { by_name, undo_log, active }, mut was_pending) = (self, false);
+        // Returns `true` if the group still has pending entries.
+        let mut remove = |name: &[u8], group: &mut Group| {
+            if group.pending().contains_key(&id) {
+                if let Some(snapshot) = undo_log.snapshot_mut() {
+                    snapshot.before_change(name, Some(group));
+                }
+                record_changes(undo_log, name, group);
+                was_pending |= group.remove_pending(id).is_some();
             }
-            group.pending().get(&id)?;
-            record_changes(undo_log, name, group);
-            group.remove_pending(id)
-        });
-        removed.count() > 0
+            !group.pending().is_empty()
+        };
+        if let Some(names) = active {
+            names.retain(|name| by_name.get_mut(name).is_some_and(|group| remove(name, group)));
+            return was_pending;
+        }
+        let count: usize = by_name.iter_mut().map(|it| usize::from(remove(it.0, it.1))).sum();
+        // Half of the limit stays free, so that the set is not rebuilt at every call.
+        if by_name.len() >= INDEXED_GROUPS_MIN.max(2 * ACTIVE_DIVISOR * count) {
+            let with_pending = by_name.iter().filter(|(_, group)| !group.pending().is_empty());
+            *active = Some(Box::new(with_pending.map(|(name, _)| name.clone()).collect()));
+        }
+        was_pending
+    }
+
+    /// Must be called for a group that may gain pending entries.
+    #[inline]
+    fn mark_active(&mut self, name: &[u8]) {
+        if let Some(names) = self.active.as_mut().filter(|names| !names.contains(name))
+            && self.by_name.contains_key(name)
+        {
+            names.insert(name.into());
+            self.active.take_if(|names| names.len() * ACTIVE_DIVISOR > self.by_name.len());
+        }
     }
 
     pub(super) fn heap_bytes(&self, samples: usize) -> usize {
@@ -159,6 +193,8 @@ impl Groups {
 
     pub(super) fn rollback(&mut self) {
         for record in self.undo_log.take_records() {
+            // A group can regain pending entries.
+            self.active = None;
             match record {
                 UndoRecord::Added(name) => drop(self.by_name.remove(&name)),
                 UndoRecord::Removed(name, group) => drop(self.by_name.insert(name, *group)),

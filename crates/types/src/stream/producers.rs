@@ -45,6 +45,8 @@ pub struct ProducerIids {
     by_iid: BTreeMap<Arc<[u8]>, StreamId>,
     /// Oldest first.
     order: VecDeque<Arc<[u8]>>,
+    /// A lower bound for the times of the IIDs, so that most counts read neither collection.
+    oldest_ms: u64,
 }
 
 impl ProducerIids {
@@ -56,6 +58,7 @@ impl ProducerIids {
     /// Appends an IID. Returns its previous position and entry ID, if it had any.
     fn set(&mut self, iid: &[u8], id: StreamId) -> Option<(usize, StreamId)> {
         let iid = Arc::<[u8]>::from(iid);
+        self.oldest_ms = if self.order.is_empty() { id.ms } else { self.oldest_ms.min(id.ms) };
         let previous = self.by_iid.insert(Arc::clone(&iid), id).and_then(|id| {
             let position = self.order.iter().position(|other| *other == iid)?;
             self.order.remove(position).map(|_| (position, id))
@@ -67,12 +70,14 @@ impl ProducerIids {
     fn insert(&mut self, position: usize, iid: Arc<[u8]>, id: StreamId) {
         self.by_iid.insert(Arc::clone(&iid), id);
         self.order.insert(position, iid);
+        self.oldest_ms = self.oldest_ms.min(id.ms);
     }
 
     /// Removes the IIDs from before `cutoff_ms`, and the oldest ones in excess of `max_len`.
     fn evict(&mut self, cutoff_ms: u64, max_len: u64, mut visit: impl FnMut(Arc<[u8]>, StreamId)) {
         while let Some(oldest) = self.order.front() {
-            if self.by_iid[oldest].ms >= cutoff_ms && self.order.len() as u64 <= max_len {
+            self.oldest_ms = self.by_iid[oldest].ms;
+            if self.oldest_ms >= cutoff_ms && self.order.len() as u64 <= max_len {
                 break;
             }
             self.by_iid.remove_entry(oldest).into_iter().for_each(|(iid, id)| visit(iid, id));
@@ -86,7 +91,9 @@ impl ProducerIids {
 
     /// Returns the number of IIDs from `cutoff_ms` or later.
     fn count(&self, cutoff_ms: u64) -> usize {
-        if self.by_iid.len() <= SCANNED_IIDS_MAX {
+        if self.oldest_ms >= cutoff_ms {
+            return self.order.len();
+        } else if self.by_iid.len() <= SCANNED_IIDS_MAX {
             return self.by_iid.values().filter(|id| id.ms >= cutoff_ms).count();
         }
         self.order.len() - self.order.partition_point(|name| self.by_iid[name].ms < cutoff_ms)
@@ -299,7 +306,9 @@ impl ProducersPosition {
             }
         }
         self.iids.advance(by_name, defrag, |shared, (tree, next), defrag| {
-            let Some(ProducerIids { by_iid, order }) = Arc::get_mut(shared) else { return true };
+            let Some(ProducerIids { by_iid, order, .. }) = Arc::get_mut(shared) else {
+                return true;
+            };
             if !defrag.btree(by_iid, tree) {
                 return false;
             }

@@ -275,6 +275,37 @@ proptest! {
 }
 
 /// Checks the lag at different read positions, including those where it is unknown.
+proptest! {
+    /// With this many groups, `Groups` keeps a set of those that have pending entries.
+    #[test]
+    fn delref_reaches_every_one_of_many_groups(
+        steps in vec((0..8, 0u8..12, 0u64..4, any::<bool>()), 0..200),
+    ) {
+        let mut groups = Groups::default();
+        (4..100).for_each(|it| _ = groups.add(&name(it), Group::new(StreamId::ZERO, None)));
+        for (op, group_name, ms, is_kept) in steps {
+            let (group_name, id) = (name(group_name), StreamId { ms, seq: 1 });
+            let deliver = |group: &mut Group| group.set_pending(id, group.nacked_entry(1));
+            let is_pending = |all: &Groups| all.iter().any(|it| it.1.pending().contains_key(&id));
+            groups.start_recording();
+            match op {
+                0..3 => groups.get_mut(&group_name).into_iter().for_each(deliver),
+                3 => _ = groups.remove(&group_name),
+                4 => {
+                    let mut group = Group::new(StreamId::ZERO, None);
+                    deliver(&mut group);
+                    groups.add(&group_name, group);
+                }
+                _ => {
+                    prop_assert_eq!(is_pending(&groups), groups.remove_pending(id));
+                    prop_assert!(!is_pending(&groups));
+                }
+            }
+            if is_kept { groups.commit() } else { groups.rollback() }
+        }
+    }
+}
+
 #[test]
 fn lag_is_known_unless_unread_entries_were_deleted() {
     let mut stream = Stream::default();

@@ -159,8 +159,8 @@ impl<P: Pointer> Table<P> {
         if self.is_empty() {
             return None;
         }
-        // Tables are almost always at least a quarter full, so a few attempts suffice.
-        for _ in 0..64 {
+        // Larger tables are almost always at least a quarter full, so a few attempts suffice.
+        for _ in 0..if self.len() < SLOTS { 0 } else { 64 } {
             let Some((segment, bucket)) = self.random_bucket(rng) else { break };
             let slot = rng.random_range(0..SLOTS);
             // SAFETY: the index is in bounds of a live segment, and `&self` excludes writers.

@@ -105,11 +105,28 @@ impl KeyCounts {
     pub(crate) fn move_to(&mut self, shard: Arc<ShardCount>, db: u16) {
         shard.add(db, self.total.map(|count| count as i64));
         self.shard.add(self.db, negated(self.total));
+        self.move_shares(|counts| (counts.shard, counts.db) = (shard, db));
+    }
+
+    /// Like [`KeyCounts::move_to`], within the same shard total.
+    pub(crate) fn renumber(&mut self, db: u16) {
+        if let Some((totals, shard)) = self.shard.totals.as_ref().filter(|_| self.total != [0; 2]) {
+            // Consecutive changes to one database are cheap, so the order alternates.
+            let mut changes =
+                [(self.db, negated(self.total)), (db, self.total.map(|it| it as i64))];
+            changes.rotate_left(shard % 2);
+            changes.into_iter().for_each(|(db, delta)| totals.record(*shard, db, delta));
+        }
+        self.move_shares(|counts| counts.db = db);
+    }
+
+    /// Moves the shares of all totals but the key counts to the database that `relocate` sets.
+    fn move_shares(&mut self, relocate: impl FnOnce(&mut Self)) {
         let (memory, volatile_hashes) = (self.memory, self.volatile_hashes);
         self.set_memory([0; 2], 0);
         self.set_volatile_hashes(0);
         self.publish_blessed(-1);
-        (self.shard, self.db) = (shard, db);
+        relocate(self);
         self.publish_blessed(1);
         self.set_memory(memory, 0);
         self.set_volatile_hashes(volatile_hashes);

@@ -149,10 +149,19 @@ impl Databases {
         if a == b || self.get(a).is_unused() && self.get(b).is_unused() {
             return;
         }
-        let mut db = Db::new(self.empty.0.layout, self.count.clone(), a);
-        for number in [a, b, a] {
-            db.counts.move_to(self.count.clone(), number);
-            mem::swap(&mut db, self.get_mut(number));
+        let (low, high) = (a.min(b), a.max(b));
+        if low == 0 {
+            self.other_mut(high);
+            self.others.get_mut(&high).into_iter().for_each(|db| mem::swap(&mut self.zero, db));
+            self.zero.counts.renumber(0);
+            self.other_mut(high).counts.renumber(high);
+            return;
+        }
+        for (db, number) in [(self.others.remove(&low), high), (self.others.remove(&high), low)] {
+            if let Some(mut db) = db.filter(|db| !db.is_unused()) {
+                db.counts.renumber(number);
+                self.others.insert(number, db);
+            }
         }
     }
 

@@ -296,7 +296,8 @@ impl Keyspace<'_> {
             return None;
         }
         (0..DRAWS_MAX)
-            .map(|_| (rng.random_range(0..shards), rng.random_range(0..bound)))
+            .map(|_| rng.random_range(0..bound * shards as u64))
+            .map(|draw| ((draw % shards as u64) as usize, draw / shards as u64))
             .find(|&(shard, rank)| rank < self.shard(shard).db(self.db).len() as u64)
     }
 
