@@ -810,6 +810,16 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
         ([&trim.replace('@', "3500"), &trim.replace('@', "1")], 2.5),
         (["EVAL redis.call('LREM',KEYS[1],0,-1) 1 list", "LPOS list -1"], 1.2),
         (["LREM list 0 -1", "LPOS list -1"], 1.2),
+        (["RPUSH list x; LREM list -1 x", "RPUSH list x; RPOP list"], 1.3),
+        (
+            [
+                "HEXPIRE hash 9999 FIELDS 1 m99; HPERSIST hash FIELDS 1 m99",
+                "HGET hash m99; HGET hash m99",
+            ],
+            1.5,
+        ),
+        (["HRANDFIELD hash -5", "HRANDFIELD hash"], 2.0),
+        (["ZRANDMEMBER zset -500", "HRANDFIELD hash -500"], 1.3),
         (["HGETALL expired", "HGETALL missing"], 1.5),
         (["BITCOUNT bits", "BITPOS bits 1"], 1.3),
         ([restore, "DUMP list"], 3.2),

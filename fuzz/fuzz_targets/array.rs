@@ -42,7 +42,9 @@ fn check_predicates(pattern: &[u8], element: &[u8]) {
     }
     let ignores_case = element.len() % 2 == 1;
     let [exact, substring, glob, regex] = [Kind::Exact, Kind::Substring, Kind::Glob, Kind::Regex]
-        .map(|kind| compile(kind, pattern, ignores_case).map(|is_match| is_match(element)));
+        .map(|kind| compile(kind, pattern, ignores_case, false).map(|is_match| is_match(element)));
+    let for_short_input = compile(Kind::Regex, pattern, ignores_case, true);
+    assert_eq!(for_short_input.map(|is_match| is_match(element)), regex);
     let is_literal = |byte: &u8| byte.is_ascii_alphanumeric() || !byte.is_ascii();
     if !pattern.is_empty() && pattern.iter().all(is_literal) {
         assert_eq!((glob, regex), (exact, substring));

@@ -375,14 +375,15 @@ impl Hash {
         }
     }
 
-    /// Returns uniformly random unexpired fields with repetition. The iterator is endless or empty.
+    /// Returns `count` uniformly random unexpired fields with repetition, or none if there are none.
     pub fn random_fields(
         &self,
+        count: usize,
         now_ms: u64,
         rng: &mut impl RngCore,
     ) -> impl Iterator<Item = (Value<'_>, Value<'_>)> {
         let list = move || (!matches!(self, Self::Table(_))).then(|| self.iter(now_ms).collect());
-        repeat_draws(rng, move |rng| self.random(now_ms, rng), list)
+        repeat_draws(count, rng, move |rng| self.random(now_ms, rng), list)
     }
 
     /// See [`ElementTable::draw_cost`].

@@ -6,6 +6,7 @@ use std::fmt::{Display, Write};
 
 use memchr::memmem::Finder;
 use regex_automata::meta::Regex;
+use regex_automata::nfa::thompson::WhichCaptures;
 use regex_syntax::ast::parse::ParserBuilder;
 use regex_syntax::ast::{self, Ast, ErrorKind, Flag};
 use regex_syntax::hir::translate::TranslatorBuilder;
@@ -15,6 +16,7 @@ pub(super) const PATTERN_BYTES_MAX: usize = 2048;
 
 /// Limits the memory of one compiled expression, and the time to match a byte.
 const AUTOMATON_BYTES_MAX: usize = 256 << 10;
+const SIMPLE_PATTERN_BYTES_MAX: usize = 64;
 const NESTING_MAX: u32 = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,7 +29,7 @@ pub(super) enum Kind {
 
 pub(super) type Predicate<'a> = Box<dyn Fn(&[u8]) -> bool + 'a>;
 
-/// Returns the predicate, or the text of the error reply.
+/// Returns the predicate, or the text of the error reply. `is_input_short` affects only its speed.
 pub(super) fn compile(
     kind: Kind,
     operand: &[u8],
@@ -77,7 +79,12 @@ fn compile_regex(
     let parsed = translator.build().translate(&text, &parsed);
     let parsed = parsed.map_err(|error| invalid_regex(error.kind()))?;
     let config = Regex::config().nfa_size_limit(Some(AUTOMATON_BYTES_MAX)).utf8_empty(false);
-    let config = config.hybrid(!is_input_short).onepass(false).auto_prefilter(!is_input_short);
+    // Without a DFA, an expression must be too small for the size limit to matter.
+    let needs_dfa =
+        !is_input_short || pattern.len() > SIMPLE_PATTERN_BYTES_MAX || pattern.contains(&b'{');
+    // The memory of a search would otherwise grow with the number of groups.
+    let config = config.which_captures(WhichCaptures::Implicit);
+    let config = config.hybrid(needs_dfa).auto_prefilter(needs_dfa);
     let built = Regex::builder()
         .configure(config.hybrid_cache_capacity(AUTOMATON_BYTES_MAX))
         .build_from_hir(&parsed);

@@ -74,8 +74,8 @@ fn hrandfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Some(count) => {
             let (count, len_max) = (count.unsigned_abs(), len_max?);
             write_header(&mut cx.reply, count as usize, with_values);
-            let fields = hash.random_fields(expiry_cutoff_ms, &mut rng);
-            let fits = fields.take(count as usize).enumerate().all(|(index, field)| {
+            let fields = hash.random_fields(count as usize, expiry_cutoff_ms, &mut rng);
+            let fits = fields.enumerate().all(|(index, field)| {
                 let has_room = index == 0 || cx.reply.len() <= len_max;
                 if has_room {
                     write_field(&mut cx.reply, field, with_values);

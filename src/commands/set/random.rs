@@ -155,7 +155,7 @@ fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let steps = sample_steps(count, set.len_max()).max(set.draw_cost());
     offload_if_expensive(steps, cx.can_offload)?;
     match count {
-        None => match set.random_members(&mut rng).next() {
+        None => match set.random_members(1, &mut rng).next() {
             Some(member) => cx.reply.bulk(member.bytes(&mut digits)),
             None => cx.reply.null(),
         },
@@ -168,10 +168,10 @@ fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Some(count) => {
             let len_max = len_max?;
             let fits = {
-                let mut members = set.random_members(&mut rng).peekable();
-                let count = members.peek().map_or(0, |_| count.unsigned_abs() as usize);
-                cx.reply.array(count);
-                members.take(count).all(|member| {
+                let count = count.unsigned_abs() as usize;
+                let mut members = set.random_members(count, &mut rng).peekable();
+                cx.reply.array(members.peek().map_or(0, |_| count));
+                members.all(|member| {
                     let has_room = cx.reply.len() <= len_max;
                     if has_room {
                         cx.reply.bulk(member.bytes(&mut digits));

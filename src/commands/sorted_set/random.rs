@@ -2,6 +2,7 @@
 
 use rand::Rng;
 use tsubame_base::protocol::Args;
+use tsubame_types::elements::DIRECT_DRAWS_MAX;
 use tsubame_types::zset::Zset;
 
 use super::{write_entry, write_member, write_members_header};
@@ -65,9 +66,11 @@ fn zrandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let len_max = len_max?;
     write_members_header(&mut cx.reply, sample_len, with_scores);
+    let is_listed = set.as_listpack().is_some() && sample_len > DIRECT_DRAWS_MAX;
+    let listed = if is_listed { Vec::from_iter(set.iter(0..len)) } else { Vec::new() };
     // Returns `false` once the reply exceeds the size limit.
     let mut write = |rank: usize| {
-        if let Some(entry) = set.by_rank(rank) {
+        if let Some(entry) = listed.get(rank).copied().or_else(|| set.by_rank(rank)) {
             write_entry(&mut cx.reply, entry, with_scores);
         }
         cx.reply.len() <= len_max

@@ -20,6 +20,9 @@ REPETITIONS_MAX = 1000
 BATCH_BYTES_MAX = 1 << 20
 # The limit for the unmeasured part of a round.
 SETUP_SECONDS = 0.01
+# The clock of a thread that keeps running advances only at a tick of the scheduler. That is the
+# likely cause if the server seems to have worked for less than this share of a round.
+BUSY_SHARE_MIN, TICK_SECONDS = 0.1, 0.01
 SMALL = 10
 
 
@@ -123,8 +126,13 @@ class Probe:
             target.send(repeat(self.before, numbers))
         self.setup_seconds = max(time.monotonic() - started, 1e-9) / count
         requests, before = repeat(self.request, numbers), target.settled_cpu_seconds()
+        started = time.monotonic()
         target.send(requests)
-        self.seconds = max(target.settled_cpu_seconds() - before, 1e-6) / count
+        elapsed, used = time.monotonic() - started, target.settled_cpu_seconds() - before
+        if used < elapsed * BUSY_SHARE_MIN:
+            time.sleep(TICK_SECONDS)
+            used = target.settled_cpu_seconds() - before
+        self.seconds = max(used, 1e-6) / count
         if self.after:
             target.send(repeat(self.after, numbers))
         return self.seconds * 1e6

@@ -325,13 +325,24 @@ fn decode_volatile_set(
         return Ok(set);
     }
     let count = reader.length()?;
-    set.reserve(reader.capacity_for(count));
-    let read = |set: &Set| {
-        let (expiry, member) = (read_relative_expiry(reader, min_expiry_ms)?, reader.string()?);
-        set.prefetch(1, Some(&member));
-        Ok((member, expiry))
-    };
-    insert_prefetched(count, &mut set, read, |set, (member, expiry)| add(set, &member, expiry))?;
+    let capacity = reader.capacity_for(count);
+    let mut read =
+        || Ok::<_, RdbError>((read_relative_expiry(reader, min_expiry_ms)?, reader.string()?));
+    if count <= limits.listpack_entries as u64 {
+        let mut members = Vec::with_capacity(capacity);
+        (0..count).try_for_each(|_| read().map(|it| members.push(it)))?;
+        let items = members.iter().map(|(at, member)| (Value::Str(member), Value::Str(&[]), *at));
+        if members.iter().all(|it| it.0.is_none_or(|at| (1..=EXPIRY_MS_MAX).contains(&at)))
+            && let Some(set) = Set::packed_with_expiry(&Vec::from_iter(items.clone()), limits)
+        {
+            return check_unique(items.map(|it| it.0)).map(|()| set);
+        }
+        members.iter().try_for_each(|(expiry, member)| add(&mut set, member, *expiry))?;
+        return Ok(set);
+    }
+    set.reserve(capacity);
+    let read = |set: &Set| read().inspect(|it| _ = set.prefetch(1, Some(&it.1)));
+    insert_prefetched(count, &mut set, read, |set, (expiry, member)| add(set, &member, expiry))?;
     Ok(set)
 }
 

@@ -152,23 +152,21 @@ pub(crate) fn is_live(expiry: Option<u64>, now_ms: u64) -> bool {
     expiry.is_none_or(|at| at > now_ms)
 }
 
-/// Returns the results of repeated calls to `draw`. Each draw from a listpack is a linear search,
-/// so after the first few, they are made from the list that `list_if_packed` returns.
+/// Each draw from a listpack is a linear search. For more draws, listing its elements is faster.
+pub const DIRECT_DRAWS_MAX: usize = 16;
+
+/// Returns the results of `count` calls to `draw`, or that many draws from the list that
+/// `list_if_packed` returns.
 #[inline]
 pub(crate) fn repeat_draws<T: Copy, R: RngCore>(
+    count: usize,
     rng: &mut R,
     draw: impl Fn(&mut R) -> Option<T>,
-    list_if_packed: impl Fn() -> Option<Vec<T>>,
+    list_if_packed: impl FnOnce() -> Option<Vec<T>>,
 ) -> impl Iterator<Item = T> {
-    const DIRECT_DRAWS: usize = 4;
-    let mut list = None;
-    (0usize..).map_while(move |drawn| {
-        if drawn == DIRECT_DRAWS {
-            list = list_if_packed();
-        }
-        match &list {
-            Some(list) => list.choose(rng).copied(),
-            None => draw(rng),
-        }
+    let list = if count > DIRECT_DRAWS_MAX { list_if_packed() } else { None };
+    (0..count).map_while(move |_| match &list {
+        Some(list) => list.choose(rng).copied(),
+        None => draw(rng),
     })
 }

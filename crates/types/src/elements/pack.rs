@@ -117,7 +117,7 @@ impl<const HAS_VALUES: bool> ExpiryPack<HAS_VALUES> {
 
     /// Stores an element. `old` is the position of the one that it replaces.
     fn put(&mut self, old: Option<usize>, item: Item<'_>) {
-        let (time, order) = (encode_time(item.2), sort_key(item));
+        let (time, order) = (encode_time(item.2), sort_key(canonical(item)));
         let entries = Self::entries(item, &time);
         let entries = &entries[..Self::STRIDE];
         if let Some(at) = old {
@@ -130,10 +130,16 @@ impl<const HAS_VALUES: bool> ExpiryPack<HAS_VALUES> {
             }
             self.0.remove_at(at, Self::STRIDE);
         }
-        // A new expiry time is usually the latest one, so the search starts at the end.
-        let (mut before, mut at) = (self.iter(), self.0.end());
-        while before.next_back().is_some_and(|it| order < sort_key(it)) {
-            at = before.0.back_offset();
+        // A new expiry time is usually the latest one, so the search starts at the end. It proceeds
+        // from both ends, because most elements may have no expiry time.
+        let (mut rest, mut at) = (self.iter(), self.0.end());
+        while rest.next_back().is_some_and(|it| order < sort_key(it)) {
+            at = rest.0.back_offset();
+            let front = rest.0.front_offset();
+            if item.2.is_some() && rest.next().is_some_and(|it| order < sort_key(it)) {
+                at = front;
+                break;
+            }
         }
         self.0.splice_values(at, 0, entries);
     }
@@ -147,7 +153,8 @@ impl<const HAS_VALUES: bool> ExpiryPack<HAS_VALUES> {
 /// The names must be unique.
 impl<'a, const HAS_VALUES: bool> FromIterator<Item<'a>> for ExpiryPack<HAS_VALUES> {
     fn from_iter<I: IntoIterator<Item = Item<'a>>>(items: I) -> Self {
-        let (mut items, mut pack) = (Vec::from_iter(items), Builder::new());
+        let (mut items, mut pack) =
+            (Vec::from_iter(items.into_iter().map(canonical)), Builder::new());
         items.sort_unstable_by_key(|item| sort_key(*item));
         for item in items {
             let time = encode_time(item.2);
@@ -157,9 +164,16 @@ impl<'a, const HAS_VALUES: bool> FromIterator<Item<'a>> for ExpiryPack<HAS_VALUE
     }
 }
 
-/// Integers precede other names, so a comparison does not format them.
+/// Returns the element with the name that a listpack would return.
+fn canonical((name, value, expiry): Item<'_>) -> Item<'_> {
+    (name.canonical(), value, expiry)
+}
+
+/// Integers precede other names, so a comparison does not format them. The name must be
+/// [`canonical`].
+#[inline]
 fn sort_key((name, _, expiry): Item<'_>) -> (bool, Option<u64>, Result<i64, &[u8]>) {
-    let name = match name.canonical() {
+    let name = match name {
         Value::Int(int) => Ok(int),
         Value::Str(bytes) => Err(bytes),
     };
@@ -180,6 +194,7 @@ impl<'a, const HAS_VALUES: bool> Iterator for PackIter<'a, HAS_VALUES> {
 }
 
 impl<'a, const HAS_VALUES: bool> DoubleEndedIterator for PackIter<'a, HAS_VALUES> {
+    #[inline]
     fn next_back(&mut self) -> Option<Item<'a>> {
         let expiry = decode_time(self.0.next_back()?);
         let value = if HAS_VALUES { self.0.next_back()? } else { EMPTY };
@@ -195,6 +210,9 @@ fn encode_time(expiry: Option<u64>) -> SmallVec<[u8; 8]> {
 /// A listpack stores the bytes as an integer if they happen to be digits.
 #[inline]
 fn decode_time(entry: Value<'_>) -> Option<u64> {
+    if matches!(entry, Value::Str([])) {
+        return None;
+    }
     let digits = &mut itoa::Buffer::new();
     let bytes = entry.bytes(digits).iter().rev().map(|byte| u64::from(*byte));
     bytes.reduce(|high, low| high << 8 | low).map(|offset| offset.wrapping_add(EPOCH_MS))

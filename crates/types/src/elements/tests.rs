@@ -87,9 +87,10 @@ impl Values {
             assert_eq!([sample.len(), names.len()], [count.min(live.len()); 2]);
             assert!(names.is_subset(&live));
         }
-        let mut draws = Vec::from_iter(hash.random_fields(now_ms, rng).take(6).map(|it| it.0));
-        draws.extend(set.random_members(rng).take(6));
-        assert_eq!(draws.len(), if live.is_empty() { 0 } else { 12 });
+        let count = DIRECT_DRAWS_MAX + count % 2;
+        let mut draws = Vec::from_iter(hash.random_fields(count, now_ms, rng).map(|it| it.0));
+        draws.extend(set.random_members(count, rng));
+        assert_eq!(draws.len(), if live.is_empty() { 0 } else { 2 * count });
         assert!(draws.iter().all(|name| live.contains(&name.to_vec())));
     }
 }

@@ -30,6 +30,11 @@ impl<'a> Iter<'a> {
         self.front
     }
 
+    /// Returns the position of the entry that `next` will return.
+    pub(crate) fn front_offset(&self) -> usize {
+        self.front
+    }
+
     /// Returns the position of the entry that `next_back` has returned last.
     pub(crate) fn back_offset(&self) -> usize {
         self.back

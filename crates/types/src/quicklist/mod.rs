@@ -595,7 +595,7 @@ impl Quicklist {
             let old = smallvec![mem::replace(&mut self.nodes[node], copy)];
             self.undo_log.record(|| UndoRecord::NodesReplaced { at: node..node + 1, old });
             records_entries = false;
-        } else if !self.nodes[node].contains(needle) {
+        } else if !self.may_contain(node, needle, from_tail) {
             return 0;
         } else if records_entries {
             self.save_for_snapshot(node..node + 1);
@@ -629,6 +629,13 @@ impl Quicklist {
             self.finish_edit(node);
         }
         removed
+    }
+
+    /// Searches a node from its head, which is much faster than the search of a removal. A removal
+    /// from the tail skips this for the last node, where it usually has a match at once.
+    fn may_contain(&self, node: usize, needle: &Needle<'_>, from_tail: bool) -> bool {
+        let is_last_node = node + 1 == self.nodes.len();
+        from_tail && is_last_node || self.nodes[node].contains(needle)
     }
 
     /// Releases excess capacity of the deque after a long list has shrunk.
@@ -673,15 +680,13 @@ fn find_span(
     max: usize,
     from_tail: bool,
 ) -> Option<(Range<usize>, usize)> {
-    let matching = entries.iter().enumerate().filter(|&(_, entry)| needle.matches(entry));
-    let mut offsets: Vec<_> = matching.map(|(offset, _)| offset).collect();
-    let excess = offsets.len().saturating_sub(max);
-    if from_tail {
-        offsets.drain(..excess);
+    let matching = |(offset, entry)| needle.matches(entry).then_some(offset);
+    let offsets: Vec<usize> = if from_tail {
+        (0..entries.len()).rev().zip(entries.iter().rev()).filter_map(matching).take(max).collect()
     } else {
-        offsets.truncate(max);
-    }
-    Some((*offsets.first()?..offsets.last()? + 1, offsets.len()))
+        entries.iter().enumerate().filter_map(matching).take(max).collect()
+    };
+    Some((*offsets.iter().min()?..offsets.iter().max()? + 1, offsets.len()))
 }
 
 fn insert_at(entries: &mut Listpack, at: usize, value: &[u8]) {

@@ -6,8 +6,8 @@ use rand::RngCore;
 use rand::seq::{IndexedRandom, index};
 
 use super::{Iter, Set, SetLimits, fits_listpack};
-use crate::elements::{Ttl, is_live, repeat_draws};
-use crate::listpack::Value;
+use crate::elements::{Item, Ttl, is_live, repeat_draws};
+use crate::listpack::{self, Value};
 use crate::table::hash_bytes;
 
 /// The latest expiry time of a member, in Unix milliseconds. Redis has this limit for hash fields.
@@ -81,6 +81,16 @@ impl Set {
         } else {
             self.convert_to_table().set(member, &[], ttl, 0);
         }
+    }
+
+    /// See [`Hash::packed_with_expiry`](crate::hash::Hash::packed_with_expiry).
+    pub fn packed_with_expiry(members: &[Item<'_>], limits: &SetLimits) -> Option<Self> {
+        let bytes: usize = members.iter().map(|it| it.0.len() + 32).sum();
+        let fits = members.len() <= limits.listpack_entries
+            && bytes < listpack::BYTES_MAX
+            && members.iter().all(|it| it.0.len() <= limits.listpack_value);
+        (fits && members.iter().any(|it| it.2.is_some()))
+            .then(|| Self::Expiring(members.iter().copied().collect()))
     }
 
     /// See [`Hash::try_pack`](crate::hash::Hash::try_pack).
@@ -207,12 +217,16 @@ impl<'a> LiveSet<'a> {
         if let Set::Table(members) = self.set { members.draw_cost(self.cutoff_ms) } else { 0 }
     }
 
-    /// Returns uniformly random members with repetition. The iterator is endless or empty.
+    /// Returns `count` uniformly random members with repetition, or none if there are none.
     #[inline]
-    pub fn random_members(self, rng: &mut impl RngCore) -> impl Iterator<Item = Value<'a>> {
+    pub fn random_members(
+        self,
+        count: usize,
+        rng: &mut impl RngCore,
+    ) -> impl Iterator<Item = Value<'a>> {
         let is_packed = matches!(self.set, Set::Listpack(_) | Set::Expiring(_));
         let list = move || is_packed.then(|| self.iter().collect());
-        repeat_draws(rng, move |rng| self.set.random(self.cutoff_ms, rng), list)
+        repeat_draws(count, rng, move |rng| self.set.random(self.cutoff_ms, rng), list)
     }
 
     /// Returns a uniformly random sample of `count` distinct members, or all of them if there are

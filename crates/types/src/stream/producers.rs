@@ -40,13 +40,19 @@ impl IdmpLimits {
 const SCANNED_IIDS_MAX: usize = 32;
 
 /// The recent IIDs of one producer.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Eq, Default)]
 pub struct ProducerIids {
     by_iid: BTreeMap<Arc<[u8]>, StreamId>,
     /// Oldest first.
     order: VecDeque<Arc<[u8]>>,
     /// A lower bound for the times of the IIDs, so that most counts read neither collection.
     oldest_ms: u64,
+}
+
+impl PartialEq for ProducerIids {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
 }
 
 impl ProducerIids {
@@ -75,13 +81,17 @@ impl ProducerIids {
 
     /// Removes the IIDs from before `cutoff_ms`, and the oldest ones in excess of `max_len`.
     fn evict(&mut self, cutoff_ms: u64, max_len: u64, mut visit: impl FnMut(Arc<[u8]>, StreamId)) {
+        let len_before = self.order.len();
         while let Some(oldest) = self.order.front() {
-            self.oldest_ms = self.by_iid[oldest].ms;
-            if self.oldest_ms >= cutoff_ms && self.order.len() as u64 <= max_len {
+            if self.by_iid[oldest].ms >= cutoff_ms && self.order.len() as u64 <= max_len {
                 break;
             }
             self.by_iid.remove_entry(oldest).into_iter().for_each(|(iid, id)| visit(iid, id));
             self.order.pop_front();
+        }
+        // After `XIDMPRECORD`, the first IID need not be the oldest.
+        if self.order.len() < len_before.min(SCANNED_IIDS_MAX) {
+            self.oldest_ms = self.by_iid.values().map(|id| id.ms).min().unwrap_or(0);
         }
     }
 

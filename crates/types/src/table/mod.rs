@@ -291,7 +291,7 @@ impl<P: Pointer> Table<P> {
     /// Like [`Table::allocated_bytes`], but samples the segments of a large table.
     pub fn estimated_bytes(&self) -> usize {
         const SAMPLE_BITS: u32 = 5;
-        let directory = Directory::from_word(self.root).filter(|it| it.depth() > SAMPLE_BITS + 1);
+        let directory = Directory::from_word(self.root).filter(|it| it.depth() > SAMPLE_BITS);
         let Some(directory) = directory.filter(|_| self.nested_count == 0) else {
             return self.allocated_bytes();
         };
