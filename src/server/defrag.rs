@@ -27,6 +27,9 @@ const TRIM_DIVISOR: u64 = 8;
 /// Near `maxmemory`, dirty pages are purged if they exceed one part in this many of the limit.
 const DIRTY_DIVISOR: u64 = 64;
 const DIRTY_BYTES_MIN: u64 = 1 << 20;
+/// See [`DefragState::is_churning`]. The input is measured over at least the shorter time.
+const CHURN_MS_MAX: u64 = 4000;
+const CHURN_SAMPLE_MS: u64 = 50;
 
 /// The state of active defragmentation.
 #[derive(Debug, Default)]
@@ -34,6 +37,7 @@ pub struct DefragState {
     controller: Mutex<Controller>,
     cpu_percent: AtomicU64,
     is_resting: AtomicBool,
+    is_churning: AtomicBool,
     /// The number of trims so far. For each, every worker releases its caches.
     pub trims: AtomicU64,
     /// Measures the time during which passes run.
@@ -61,6 +65,8 @@ struct Controller {
     purge: Option<JoinHandle<()>>,
     /// The bytes that clients had sent when this last refreshed the allocator's statistics.
     input_bytes: u64,
+    /// A monotonic time in milliseconds, and the bytes that clients had sent by then.
+    input_sample: (u64, u64),
     trim_policy: TrimPolicy,
     trim: Option<TrimStep>,
 }
@@ -110,6 +116,11 @@ impl Fragmentation {
     }
 }
 
+fn is_near_limit(server: &Server) -> bool {
+    let limit = server.engine.store.compaction.memory_limit();
+    limit > 0 && allocator::arena_pages().map(|[active, _]| active).sum::<u64>() > limit / 4 * 3
+}
+
 impl DefragState {
     /// Returns the share of each worker's time that the current pass may use, or 0 if there is no
     /// pass.
@@ -122,6 +133,12 @@ impl DefragState {
         self.is_resting.load(Ordering::Relaxed)
     }
 
+    /// Returns `true` if the server is near its memory limit, and clients send that many bytes within
+    /// a few seconds.
+    pub fn is_churning(&self) -> bool {
+        self.is_churning.load(Ordering::Relaxed)
+    }
+
     /// Returns a worker's part of the current pass. It is dropped when that ends.
     pub fn part(&self, worker: usize) -> Weak<Mutex<WorkerPass>> {
         self.controller.lock().pass.get(worker).map(Arc::downgrade).unwrap_or_default()
@@ -131,6 +148,9 @@ impl DefragState {
     pub fn tick(&self, server: &Server) {
         let mut controller = self.controller.lock();
         controller.advance_trim(server);
+        if let Some(is_churning) = controller.sample_input(server) {
+            self.is_churning.store(is_churning, Ordering::Relaxed);
+        }
         let is_resting = controller.trim.is_none()
             && controller.pass.is_empty()
             && !server.debug.forces_defrag.load(Ordering::Relaxed)
@@ -177,10 +197,7 @@ impl Controller {
         let max = config.active_defrag_cycle_max.get();
         // A container that is sized for the limit has little room beyond it, and a pass frees
         // memory only near its end.
-        let limit = server.engine.store.compaction.memory_limit();
-        let is_urgent = is_forced
-            || limit > 0
-                && allocator::arena_pages().map(|[active, _]| active).sum::<u64>() > limit / 4 * 3;
+        let is_urgent = is_forced || is_near_limit(server);
         let effort = |it: Fragmentation| if is_urgent { max } else { it.cpu_percent(config) };
         // A part is locked while its worker runs a slice.
         let is_complete = |part: &Arc<Mutex<WorkerPass>>| {
@@ -210,6 +227,20 @@ impl Controller {
         self.bytes_before_pass = fragmentation.bytes;
         self.start_pass(server);
         effort(fragmentation)
+    }
+
+    /// Returns the new value of [`DefragState::is_churning`], if a sample is due.
+    fn sample_input(&mut self, server: &Server) -> Option<bool> {
+        let limit = server.engine.store.compaction.memory_limit();
+        if limit == 0 || !server.config.activedefrag.get() {
+            return Some(false);
+        }
+        let now_ms = monotonic_ms();
+        let elapsed_ms = Some(now_ms - self.input_sample.0).filter(|it| *it >= CHURN_SAMPLE_MS)?;
+        let total = server.total(|worker| worker.net_input_bytes.get());
+        let (_, before) = std::mem::replace(&mut self.input_sample, (now_ms, total));
+        let bytes_per_ms = total.saturating_sub(before) / elapsed_ms;
+        Some(bytes_per_ms > limit / CHURN_MS_MAX && is_near_limit(server))
     }
 
     /// Starts or continues a trim, one step for each tick. See [`tsubame_base::sys::trim`].
@@ -258,11 +289,13 @@ impl Controller {
         }
         let [active, dirty] = allocator::arena_pages()
             .fold([0; 2], |[a, b], [active, dirty]| [a + active, b + dirty]);
-        if active + dirty > maxmemory / 8 * 7
+        if self.purge.is_none() && active > maxmemory / 2 {
+            // A server that fills up at once has not released the code of its startup yet.
+            self.start_purge(os::release_code_pages);
+        } else if active + dirty > maxmemory / 8 * 7
             && dirty > DIRTY_BYTES_MIN.max(maxmemory / DIRTY_DIVISOR)
         {
-            // A server that fills up at once has not released the code of its startup yet.
-            self.start_purge(if self.purge.is_none() { os::release_code_pages } else { || () });
+            self.start_purge(|| ());
         }
     }
 

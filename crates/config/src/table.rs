@@ -433,7 +433,8 @@ directives! {
     // Specific to Tsubame. Valkey's `disable-thp` concerns forks, which this server does not use.
     /// Uses transparent huge pages for the dataset if the kernel allows them.
     huge_pages: Bool = yes_no("huge-pages", true).immutable(),
-    /// Frequency of periodic background tasks, in runs per second.
+    /// Frequency of periodic background tasks, in runs per second. It triples while a nearly full
+    /// server receives a quarter of its memory limit per second.
     hz: Int = int("hz", 10, 0, INT_MAX),
     /// System warnings that should not prevent startup.
     ignore_warnings: Text = text_or("ignore-warnings", "").without_effect(),

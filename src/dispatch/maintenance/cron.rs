@@ -24,6 +24,8 @@ use crate::session::Message;
 const EXPIRE_PERCENT: u64 = 5;
 const EXPIRE_PERCENT_PER_EFFORT: u64 = 2;
 
+const CHURN_HZ_FACTOR: u64 = 3;
+
 /// Time per cron tick for expiring keys that were written directly to a replica.
 const REPLICA_EXPIRE_BUDGET_US: u64 = 1000;
 
@@ -49,15 +51,16 @@ impl ExpireCycleStats {
 }
 
 /// Returns the time budget of one expiry cycle.
-fn expire_budget_us(config: &Config) -> u64 {
+fn expire_budget_us(config: &Config, ticks_per_second: u64) -> u64 {
     let extra_percent =
         config.active_expire_effort.get().saturating_sub(1) as u64 * EXPIRE_PERCENT_PER_EFFORT;
-    1_000_000 / ticks_per_second(config) * (EXPIRE_PERCENT + extra_percent) / 100
+    1_000_000 / ticks_per_second * (EXPIRE_PERCENT + extra_percent) / 100
 }
 
-/// Returns the cron frequency: `hz`, clamped to its valid range.
-pub fn ticks_per_second(config: &Config) -> u64 {
-    config.hz.get().clamp(1, 500) as u64
+/// Returns the cron frequency. It exceeds `hz` while fragmentation can grow much within one tick.
+pub fn ticks_per_second(server: &Server) -> u64 {
+    let factor = if server.memory.defrag.is_churning() { CHURN_HZ_FACTOR } else { 1 };
+    (server.config.hz.get() as u64 * factor).clamp(1, 500)
 }
 
 impl Executor {
@@ -82,7 +85,7 @@ impl Executor {
     /// Gives each home shard that is due one step in turn. Leaves the batch.
     fn sweep_home_shards(&mut self, cold: &mut ColdExpiries) {
         let server = self.server.clone();
-        let budget_us = expire_budget_us(&server.config);
+        let budget_us = expire_budget_us(&server.config, ticks_per_second(&server));
         let start = self.ticks();
         let mut unreported_since = start;
         let (shards, worker_count) = (server.engine.store.shards.count(), server.worker_count());
@@ -295,9 +298,8 @@ mod tests {
     fn expire_budget_is_the_same_share_of_time_at_any_hz() {
         let config = Config::default();
         let budget = |hz, effort| {
-            config.hz.store(hz);
             config.active_expire_effort.store(effort);
-            expire_budget_us(&config)
+            expire_budget_us(&config, hz)
         };
         assert_eq!([budget(10, 1), budget(100, 1), budget(500, 1)], [5_000, 500, 100]);
         assert_eq!([budget(10, 2), budget(10, 10)], [7_000, 23_000]);

@@ -69,7 +69,7 @@ impl Executor {
         let percents = SCANS.map(|scan| (scan.start_tick)(self));
         let used_us = self.micros(self.ticks().wrapping_sub(start));
         let budgets = &mut self.worker.cron.scans;
-        budgets.refill(percents, 1_000_000 / ticks_per_second(&self.server.config), used_us);
+        budgets.refill(percents, 1_000_000 / ticks_per_second(&self.server), used_us);
         if budgets.next_turn().is_some() && !std::mem::replace(&mut budgets.has_task, true) {
             self.server.post(self.worker_id, Message::from(Task::background(Self::run_next_scan)));
         }

@@ -175,7 +175,7 @@ impl Executor {
         let server = self.server.clone();
         let compaction = &server.engine.store.compaction;
         if self.worker_id == 0 {
-            compaction.tick(ticks_per_second(&server.config));
+            compaction.tick(ticks_per_second(&server));
             let limit = compaction.memory_limit();
             if limit == 0 || server.memory_above(usable_bytes(limit)) == 0 {
                 compaction.count_read_growth(u64::MAX);
@@ -209,7 +209,7 @@ impl Executor {
         let changes = server.total(|worker| worker.dirty.get());
         let is_busy = std::mem::replace(&mut state.changes, changes) != changes;
         let rate = if is_busy { BUSY_VISITS_PER_SECOND } else { VISITS_PER_SECOND };
-        state.visits = rate.min(state.visits + rate / ticks_per_second(&server.config));
+        state.visits = rate.min(state.visits + rate / ticks_per_second(&server));
         BACKGROUND_PERCENT
     }
 

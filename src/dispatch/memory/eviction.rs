@@ -233,9 +233,7 @@ impl Executor {
         let age_ms_max = match sampler.census.total() {
             0 => u64::from(scope.dbs == DbFilter::All),
             // Such a census latches the shards, so it is taken less often.
-            _ if scope.has_rules && sampler.may_skip(0) => {
-                1000 / ticks_per_second(&self.server.config)
-            }
+            _ if scope.has_rules && sampler.may_skip(0) => 1000 / ticks_per_second(&self.server),
             _ => RECHECK_MS,
         };
         if sampler.census_attempts == 0 || sampler.census_ms.abs_diff(self.now_ms) >= age_ms_max {

@@ -88,7 +88,7 @@ impl Executor {
         }
         let search = &mut self.worker.cron.garbage;
         (search.passed_shards, search.started_ms, search.ended_ms) = (0, None, self.now_ms);
-        search.pause_ms = 1000 / ticks_per_second(&server.config);
+        search.pause_ms = 1000 / ticks_per_second(&server);
         let feeds = server.config.change_feed.all();
         let dbs = feeds.iter().map(|feed| feed.db);
         search.delayed_dbs = dbs.filter(|db| retry_ms(Some(*db)) >= Some(started_ms)).collect();

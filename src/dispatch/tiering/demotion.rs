@@ -132,7 +132,7 @@ impl Executor {
     }
 
     fn cron_scan_budget_us(&self) -> u64 {
-        1_000_000 / ticks_per_second(&self.server.config) * STEADY_PERCENT / 100
+        1_000_000 / ticks_per_second(&self.server) * STEADY_PERCENT / 100
     }
 
     /// Advances the scan for the old chunks of time series.

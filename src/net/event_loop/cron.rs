@@ -32,7 +32,7 @@ pub(super) fn is_due(deadline_ms: u64, now_ms: u64) -> bool {
 impl EventLoop {
     pub(super) fn cron(&mut self) {
         let now = self.executor.now_ms;
-        let hz = ticks_per_second(&self.executor.server.config);
+        let hz = ticks_per_second(&self.executor.server);
         if self.next_tick_ms > now + 1000 {
             // The system clock has been set back.
             self.rebuild_timers();
@@ -120,11 +120,7 @@ impl EventLoop {
         self.executor.clear_current_keys();
         self.executor.check_capacity(&mut check);
         let server = &self.executor.server;
-        server.scripting.maintain(
-            self.executor.worker_id,
-            ticks_per_second(&server.config),
-            &mut check,
-        );
+        server.scripting.maintain(self.executor.worker_id, ticks_per_second(server), &mut check);
         self.executor.stats.excess_capacity.set(check.excess() as u64);
     }
 
