@@ -133,6 +133,11 @@ impl Drop for Server {
 pub fn remove_server_dir(dir: &Path) {
     let log = std::fs::read_to_string(dir.join("server.log")).unwrap_or_default();
     let _ = std::fs::remove_dir_all(dir);
+    if std::thread::panicking() {
+        let lines = Vec::from_iter(log.lines());
+        let last = lines[lines.len().saturating_sub(40)..].join("\n");
+        eprintln!("Last log lines of the server in {}:\n{last}", dir.display());
+    }
     let error = log.lines().find(|line| line.contains("Protocol error on the link"));
     assert!(error.is_none() || std::thread::panicking(), "{error:?}");
 }

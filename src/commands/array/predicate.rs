@@ -82,8 +82,8 @@ fn compile_regex(
     // Without a DFA, an expression must be too small for the size limit to matter.
     let needs_dfa =
         !is_input_short || pattern.len() > SIMPLE_PATTERN_BYTES_MAX || pattern.contains(&b'{');
-    // The memory of a search would otherwise grow with the number of groups.
-    let config = config.which_captures(WhichCaptures::Implicit);
+    // Groups would otherwise add memory that the size limit does not cover.
+    let config = config.which_captures(WhichCaptures::Implicit).onepass(false);
     let config = config.hybrid(needs_dfa).auto_prefilter(needs_dfa);
     let built = Regex::builder()
         .configure(config.hybrid_cache_capacity(AUTOMATON_BYTES_MAX))

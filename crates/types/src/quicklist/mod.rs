@@ -634,8 +634,9 @@ impl Quicklist {
     /// Searches a node from its head, which is much faster than the search of a removal. A removal
     /// from the tail skips this for the last node, where it usually has a match at once.
     fn may_contain(&self, node: usize, needle: &Needle<'_>, from_tail: bool) -> bool {
-        let is_last_node = node + 1 == self.nodes.len();
-        from_tail && is_last_node || self.nodes[node].contains(needle)
+        let is_last_pack =
+            node + 1 == self.nodes.len() && matches!(self.nodes[node], Node::Packed { .. });
+        from_tail && is_last_pack || self.nodes[node].contains(needle)
     }
 
     /// Releases excess capacity of the deque after a long list has shrunk.
