@@ -129,7 +129,7 @@ impl Drop for Server {
 }
 
 /// Removes the directory of a server that has ended. Panics if its `server.log` reports a protocol
-/// error between servers.
+/// error between servers. Prints the end of the log if the test is failing.
 pub fn remove_server_dir(dir: &Path) {
     let log = std::fs::read_to_string(dir.join("server.log")).unwrap_or_default();
     let _ = std::fs::remove_dir_all(dir);

@@ -274,7 +274,6 @@ proptest! {
     }
 }
 
-/// Checks the lag at different read positions, including those where it is unknown.
 proptest! {
     /// With this many groups, `Groups` keeps a set of those that have pending entries.
     #[test]
@@ -306,6 +305,7 @@ proptest! {
     }
 }
 
+/// Checks the lag at different read positions, including those where it is unknown.
 #[test]
 fn lag_is_known_unless_unread_entries_were_deleted() {
     let mut stream = Stream::default();
