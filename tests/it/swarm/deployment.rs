@@ -405,13 +405,16 @@ pub(super) fn set_quota(port: u16, free_bytes: Option<u64>) {
         return;
     }
     let quota = free_bytes.map_or(0, |free| parse_stat(&line, "used_memory") + free);
-    set_limits(
-        port,
-        &format!("0 evict volatile maxmemory {quota} rate {}", parse_stat(&line, "rate")),
-    );
+    let rate = parse_stat(&line, "rate");
+    set_limits(port, &format!("0 evict volatile maxmemory {quota} rate {rate}"));
 }
 
+/// Sets the limits of database 0. If database 1 is in use, it gets the same `evict` rule.
 pub(super) fn set_limits(port: u16, limits: &str) {
+    let limits = match limits.split(' ').nth(2) {
+        Some(rule) if !info(port, "database_1").is_empty() => format!("{limits}, 1 evict {rule}"),
+        _ => limits.to_owned(),
+    };
     // Tabs keep the value in one argument.
     expect_ok(port, &format!("CONFIG SET database-limits {}", limits.replace(' ', "\t")));
 }

@@ -193,8 +193,13 @@ impl Plan {
         }
         if seed % 2 == 1 || plan.has(DatabaseLimits) {
             plan.features.insert(DatabaseLimits);
-            let limits =
-                if seed % 4 == 3 { "0 evict volatile rate 5000" } else { "0 evict volatile" };
+            // The policy would otherwise evict the fixed keys of database 1.
+            let limits = match (seed % 4 == 3, plan.is_cluster()) {
+                (true, true) => "0 evict volatile rate 5000",
+                (true, false) => "0 evict volatile rate 5000, 1 evict volatile",
+                (false, true) => "0 evict volatile",
+                (false, false) => "0 evict volatile, 1 evict volatile",
+            };
             plan.settings
                 .extend([("maxmemory-policy", "allkeys-lru"), ("database-limits", limits)]);
         }
