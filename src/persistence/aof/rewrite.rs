@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
+use tsubame_base::sys::{TemporaryMemory, create_temp_file, error_text, kind, unix_ms};
 use tsubame_config::{AppendFsync, Config};
 use tsubame_storage::aof::commands::{ConvertError, rdb_to_commands};
 use tsubame_storage::aof::manifest::{Manifest, ManifestError};
@@ -341,6 +341,9 @@ fn write_base(
     if is_rdb {
         out.get_ref().finish_rdb(&point)?;
     } else {
+        // The buffers and decoded values of the conversion must not evict keys.
+        let remainder = TemporaryMemory::<kind::Snapshots>::default();
+        let _scratch = server.memory.accounting.scratch_thread(&remainder);
         let rdb_path = path.with_extension("rdb");
         fs::rename(path, &rdb_path)?;
         let mut out = create(path)?;

@@ -125,6 +125,20 @@ fn listing_and_saving_all_keys_evicts_nothing() {
     }
 }
 
+#[test]
+fn rewriting_the_aof_as_commands_evicts_nothing() {
+    let server = start("2", "allkeys-lru", &["--aof-use-rdb-preamble", "no", "--hz", "100"]);
+    let client = &mut server.client();
+    set_all(client, &key_names("key:", 60_000), 100, &[]);
+    set_maxmemory(client, MB / 2);
+    assert!(!call(client, "BGREWRITEAOF").starts_with('-'));
+    wait_until("the rewrite ends", || {
+        assert_eq!(call(client, "SET key:0 value"), "+OK");
+        info(client, "aof_rewrite_in_progress") == 0
+    });
+    assert_eq!(info(client, "evicted_keys"), 0);
+}
+
 /// Creates a set of 21,000 members and about 7 MB. Commands that process all of it are offloaded.
 fn add_large_set(client: &mut Client, key: &str) {
     let members = key_names(&"m".repeat(300), 21_000);
