@@ -27,8 +27,9 @@ const TRIM_DIVISOR: u64 = 8;
 /// Near `maxmemory`, dirty pages are purged if they exceed one part in this many of the limit.
 const DIRTY_DIVISOR: u64 = 64;
 const DIRTY_BYTES_MIN: u64 = 1 << 20;
-/// See [`DefragState::is_churning`]. The input is measured over at least the shorter time.
+/// See [`DefragState::is_churning`].
 const CHURN_MS_MAX: u64 = 4000;
+/// The shortest time over which the input of clients is measured.
 const CHURN_SAMPLE_MS: u64 = 50;
 
 /// The state of active defragmentation.
@@ -133,8 +134,8 @@ impl DefragState {
         self.is_resting.load(Ordering::Relaxed)
     }
 
-    /// Returns `true` if the server is near its memory limit, and clients send that many bytes within
-    /// a few seconds.
+    /// Returns `true` if the server is near its memory limit, and clients send that many bytes
+    /// within [`CHURN_MS_MAX`].
     pub fn is_churning(&self) -> bool {
         self.is_churning.load(Ordering::Relaxed)
     }

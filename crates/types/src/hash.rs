@@ -375,7 +375,7 @@ impl Hash {
         }
     }
 
-    /// Returns `count` uniformly random unexpired fields with repetition, or none if there are none.
+    /// Returns `count` uniformly random unexpired fields with repetition, if there are any.
     pub fn random_fields(
         &self,
         count: usize,

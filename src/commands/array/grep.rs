@@ -53,7 +53,7 @@ static ARGREP: CommandSpec = CommandSpec {
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&ARGREP];
 
-/// For a pass of at most this many steps, a fast automaton would take longer to build than it saves.
+/// For a pass of at most this many steps, a DFA would take longer to build than it saves.
 const SHORT_PASS_STEPS: usize = 32;
 
 #[derive(Default)]

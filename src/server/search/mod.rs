@@ -165,7 +165,7 @@ impl SearchIndexes {
         catalog.indexes().filter(has_work).for_each(|index| self.indexer.schedule(index));
     }
 
-    /// Like [`SearchIndexes::replace`], for a catalog with the same indexes. The indexer has no work.
+    /// Like [`SearchIndexes::replace`], for a catalog with the same indexes. The indexer can sleep.
     pub fn replace_dictionaries(&self, store: &Store, catalog: Catalog) {
         store.set_has_search_indexes(!catalog.is_empty());
         self.catalog.store(catalog.into());

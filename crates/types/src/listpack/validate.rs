@@ -67,7 +67,7 @@ pub(crate) fn count_untrusted(mut entries: &[u8], has_backlens: bool) -> Option<
     Some(count)
 }
 
-/// Returns `true` if the first `len` bytes of `entries` are followed by their backlen of `size` bytes.
+/// Returns `true` if a backlen of `size` bytes follows an entry of `len` bytes at the start.
 #[inline]
 fn has_backlen_after(entries: &[u8], len: usize, size: usize) -> bool {
     match entries.get(len..len + size) {

@@ -217,7 +217,7 @@ impl<'a> LiveSet<'a> {
         if let Set::Table(members) = self.set { members.draw_cost(self.cutoff_ms) } else { 0 }
     }
 
-    /// Returns `count` uniformly random members with repetition, or none if there are none.
+    /// Returns `count` uniformly random members with repetition, if there are any.
     #[inline]
     pub fn random_members(
         self,
