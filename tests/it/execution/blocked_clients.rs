@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::scripting::eval::start;
 use crate::support::commands::{assert_replies, call, info, wait_for_blocked};
-use crate::support::{Client, Reply, Server, encode};
+use crate::support::{Client, Reply, Server, encode, wait_until};
 
 fn send(client: &mut Client, line: &str) {
     client.send(&line.split(' ').collect::<Vec<_>>()).expect("the server accepts the request");
@@ -312,6 +312,8 @@ fn client_that_blocks_on_many_keys_takes_little_memory() {
     let _first: Vec<Client> = (0..50).map(block).collect();
     let before = used_with(50);
     let _others: Vec<Client> = (0..clients).map(block).collect();
-    let per_key = used_with(50 + clients).saturating_sub(before) / clients / keys;
-    assert!(per_key < 140, "{per_key} bytes for each key of each client");
+    // If many requests arrive in one round, its buffers stay large for a few seconds.
+    wait_until("each key of each client takes less than 140 bytes", || {
+        used_with(50 + clients).saturating_sub(before) / clients / keys < 140
+    });
 }

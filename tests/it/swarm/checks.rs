@@ -58,6 +58,13 @@ pub(super) fn after_phase(
         for set in plan.keys(group, "set", SETS).into_iter().chain([plan.key(group, "tags")]) {
             router.call(group, command!["SPERSIST", set, "MEMBERS", 1, 0]);
         }
+        // This copy can have a brief element too.
+        let restored = plan.key(group, "restored");
+        match &*text(&router.call(group, command!["TYPE", restored])) {
+            "hash" => _ = router.call(group, command!["HDEL", restored, 0]),
+            "set" => _ = router.call(group, command!["SPERSIST", restored, "MEMBERS", 1, 0]),
+            _ => {}
+        }
         read_group(plan, &mut router, group, &mut found);
     }
     check_writes(history, found, lost_after);
