@@ -7,7 +7,7 @@ use tsubame_storage::keyspace::{Key, Keyspace};
 
 use super::Server;
 use super::feed_stream::{FREE_DEVICE_PERCENT, find, oldest_needed, recent_size};
-use crate::memory_policy::{reserve, usable_bytes};
+use crate::memory_policy::{demotion_target_bytes, reserve, usable_bytes};
 
 /// Measures a stream that is not cold. Its shard must be latched.
 pub(super) fn update(server: &Server, ks: &Keyspace<'_>, key: &Key<'_>, limits: StreamLimits) {
@@ -50,7 +50,10 @@ fn free_space(server: &Server, db: u16, now_ms: u64) -> (i64, bool) {
     let device_bytes = server.free_device_bytes(2 * FREE_DEVICE_PERCENT);
     if let Some(bytes) = device_bytes {
         let has_room = bytes > 0 || server.free_device_bytes(FREE_DEVICE_PERCENT) > Some(0);
-        (free_bytes, may_delay) = (bytes, has_room && !server.is_demotion_exhausted(used));
+        let maxmemory = config.maxmemory.get();
+        let is_short = maxmemory > 0 && used > demotion_target_bytes(maxmemory);
+        let is_stuck = is_short && server.is_demotion_exhausted(used);
+        (free_bytes, may_delay) = (bytes, has_room && !is_stuck);
     }
     let limits = device_bytes.is_none().then_some(memory).into_iter().chain([quota]);
     for (limit, used, state) in limits.filter(|(limit, ..)| *limit > 0) {

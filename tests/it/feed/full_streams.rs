@@ -115,8 +115,13 @@ fn expiry_waits_from_the_start_of_the_server() {
         run(client, "XGROUP CREATE feed g $ MKSTREAM; DEBUG SET-ACTIVE-EXPIRE 0");
         (0..300).for_each(|n| run(client, &format!("SET k{n} v PX 1")));
         server.restart(&options);
-        wait_until_full(&mut server.client());
-        expect_all_expiries(&mut server.client(), 300);
+        let client = &mut server.client();
+        wait_until_full(client);
+        // Regression test: this ended the delay, although memory was not short.
+        wait_until("all values are demoted", || {
+            tier.is_empty() || info(client, "tiered", "tiered_exhausted") == "1"
+        });
+        expect_all_expiries(client, 300);
     }
 }
 
