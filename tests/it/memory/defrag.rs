@@ -28,6 +28,20 @@ fn wait_for_passes(client: &mut Client, keys: u64) {
 
 #[test]
 #[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
+fn cron_is_faster_while_a_full_cache_turns_over() {
+    let limit = ["--maxmemory", "16mb", "--maxmemory-policy", "allkeys-lru"];
+    let server = Server::start(&[OPTIONS, UNCOMPRESSED, &limit].concat());
+    let (client, value, mut keys) = (&mut server.client(), "x".repeat(100_000), 0..);
+    wait_until("the cron is faster", || {
+        keys.by_ref().take(20).for_each(|n| _ = client.call(&["SET", &n.to_string(), &value]));
+        number(client, "hz") == 30
+    });
+    assert_eq!(number(client, "configured_hz"), 10);
+    wait_until("the cron is normal again", || number(client, "hz") == 10);
+}
+
+#[test]
+#[cfg_attr(not(feature = "jemalloc"), ignore = "needs jemalloc")]
 fn default_settings_reclaim_memory_after_deletions() {
     let server = Server::start(&[OPTIONS, UNCOMPRESSED].concat());
     let client = &mut server.client();

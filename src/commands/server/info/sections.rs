@@ -10,6 +10,7 @@ use tsubame_config::{Choice, TSUBAME_VERSION, VALKEY_VERSION};
 
 use super::InfoWriter;
 use crate::backup::Backup;
+use crate::dispatch::ticks_per_second;
 use crate::node::shutdown::Shutdown;
 use crate::persistence::Persistence;
 use crate::persistence::save::unsaved_changes;
@@ -61,7 +62,8 @@ pub(super) fn server(out: &mut InfoWriter<'_>) {
     out.field("server_time_usec", unix_us());
     out.field("uptime_in_seconds", uptime);
     out.field("uptime_in_days", uptime / 86_400);
-    for name in ["hz", "configured_hz", "clients_hz"] {
+    out.field("hz", ticks_per_second(out.server));
+    for name in ["configured_hz", "clients_hz"] {
         out.field(name, config.hz.get());
     }
     // The low 24 bits of the time in seconds, as stored in entries.
