@@ -622,8 +622,11 @@ fn small_collections_are_not_built_or_emptied_one_element_at_a_time() {
     fill(stream, 120, "redis.call('HSETEX', 'packed:h', 'EX', 9999, 'FIELDS', 1, 'f' .. i, 'v')");
     fill(stream, 120, "redis.call('SADD', 'packed:s', 'm' .. i)");
     let restore = "redis.call('RESTORE', KEYS[1], 0, redis.call('DUMP', KEYS[1]), 'REPLACE')";
-    let allocations = increase(&ALLOCATIONS, || call(stream, &["EVAL", restore, "1", "packed:h"]));
-    assert!(allocations < 100, "RESTORE: {allocations} allocations");
+    fill(stream, 120, "redis.call('SADDEX', 'packed:t', 'EX', 9999, 'MEMBERS', 1, 'm' .. i)");
+    for key in ["packed:h", "packed:t"] {
+        let allocations = increase(&ALLOCATIONS, || call(stream, &["EVAL", restore, "1", key]));
+        assert!(allocations < 100, "RESTORE {key}: {allocations} allocations");
+    }
     let allocations = increase(&ALLOCATIONS, || {
         run(stream, "COPY packed:s popped REPLACE");
         run(stream, "SPOP popped 100");
@@ -641,6 +644,17 @@ fn short_dictionary_and_synonyms_are_dumped_on_the_worker() {
         .map(|command| increase(&ALLOCATIONS, || run(stream, command)));
     run(stream, "FT.DROPINDEX synonyms");
     assert!(counts.iter().all(|count| *count <= counts[0] + 3), "{counts:?}");
+}
+
+#[test]
+fn change_of_a_dictionary_leaves_the_indexer_alone() {
+    let stream = &mut *lock_server();
+    (0..20).for_each(|n| run(stream, &format!("FT.CREATE i{n} PREFIX 1 i{n}: SCHEMA text TEXT")));
+    let [dictionary, alias] =
+        [["FT.DICTADD brief x", "FT.DICTDEL brief x"], ["FT.ALIASADD x i0", "FT.ALIASDEL x"]]
+            .map(|lines| increase(&ALLOCATIONS, || lines.iter().for_each(|it| run(stream, it))));
+    (0..20).for_each(|n| run(stream, &format!("FT.DROPINDEX i{n}")));
+    assert!(dictionary + 40 < alias, "{dictionary} and {alias} allocations");
 }
 
 /// Counts the instructions of a server under Callgrind, for the loops that allocate nothing.
@@ -720,6 +734,7 @@ fn instructions_counted_by_valgrind_do_not_grow_with_the_value() {
     let growing = [
         "MEMORY USAGE pending",
         "MEMORY USAGE consumers",
+        "MEMORY USAGE zset",
         "XINFO STREAM pending",
         "XINFO STREAM consumers",
         "XGROUP CREATECONSUMER pending g new; XGROUP DELCONSUMER pending g new",
@@ -783,7 +798,13 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
     let options = "--threads 2 --hz 1 --string-compression no --enable-debug-command yes";
     let options = Vec::from_iter(options.split(' '));
     let server = support::Server::start(&options);
-    let fill = "for i = 1, 120 do
+    let fill = "for key, iids in pairs({ producers = 10, brief = 1 }) do
+            redis.call('XADD', key, '*', 'field', 1)
+            redis.call('XCFGSET', key, 'IDMP-DURATION', 9999)
+            for i = 1, 300 * iids do redis.call('XADD', key, 'IDMP', i % 300, i, '*', 'f', 1) end
+        end
+        for i = 1, 3000 do redis.call('RPUSH', 'numbers', i) redis.call('SET', i, 1) end
+        for i = 1, 120 do
             redis.call('ZADD', 'zset', i + 0.5, 'm' .. i)
             redis.call('HSET', 'hash', 'm' .. i, i + 0.5)
             for j = 1, 20 do redis.call('SADD', 'ints:' .. j, i) end
@@ -792,7 +813,7 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
         end
         redis.call('SETBIT', 'bits', 400000, 1)
         redis.call('ARSET', 'array', 0, 'text')";
-    server.client().call(&["EVAL", fill, "0"]);
+    assert_eq!(server.client().call(&["EVAL", fill, "0"]).to_string(), "$-1");
     let mut server = CountedServer::restart(server, &options);
     let mut clients = Vec::from_iter((0..300).map(|_| server.server.client()));
     let id = clients[299].call(&["CLIENT", "ID"]).to_string().replace(':', "");
@@ -803,6 +824,7 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
     let restore = "EVAL redis.call('RESTORE','copy',0,redis.call('DUMP','list'),'REPLACE') 0";
     let ints = String::from_iter((1..=20).map(|n| format!(" ints:{n}")));
     let trim = "COPY list copy REPLACE; EVAL redis.call('LTRIM',KEYS[1],@,-1) 1 copy";
+    let count_keys = format!("SELECT @; MULTI{}; EXEC; SELECT 0", "; DBSIZE".repeat(20));
     let pairs: [([&str; 2], f64); _] = [
         (["ZSCAN zset 0", "HSCAN hash 0"], 1.3),
         ([&format!("SUNION{ints}"), &format!("SINTER{ints}")], 1.5),
@@ -825,16 +847,19 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
         ([restore, "DUMP list"], 3.2),
         (["ARGREP array 0 0 RE n.ne", "ARGREP array 0 0 GLOB n?ne"], 2.3),
         ([&format!("CLIENT LIST ID {id}"), "CLIENT INFO"], 1.4),
+        (["XINFO STREAM producers", "XINFO STREAM brief"], 1.3),
+        ([&count_keys.replace('@', "0"), &count_keys.replace('@', "1")], 1.3),
+        (["MULTI; SORT numbers BY * LIMIT 0 1; EXEC", "SORT numbers BY * LIMIT 0 1"], 1.2),
     ];
-    for (pair, ratio_max) in pairs {
+    let expensive = pairs.into_iter().filter(|(pair, ratio_max)| {
         // Background work can add to a count.
-        let is_similar = (0..3).any(|_| {
+        (0..3).all(|_| {
             let [count, reference] = pair.map(|commands| server.instructions(commands) as f64);
             eprintln!("{:.40}: {count} and {reference} instructions", pair[0]);
-            count <= ratio_max * reference
-        });
-        assert!(is_similar, "{}", pair[0]);
-    }
+            count > ratio_max * reference
+        })
+    });
+    assert_eq!(Vec::from_iter(expensive), []);
     let replies = ["HGETALL", "HLEN"].map(|it| clients[0].call(&[it, "expired"]).to_string());
     assert_eq!(replies, ["[]", ":2400"], "the expired fields must still be stored");
 }

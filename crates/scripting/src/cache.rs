@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use sha1::{Digest, Sha1};
 
+use super::callee::KeyspaceUse;
 use super::context::Environment;
 use super::libraries::cjson::SharedSettings;
 use super::shebang::{self, ScriptFlags, ShebangError};
@@ -71,6 +72,7 @@ pub struct Script {
     pub digest: ScriptDigest,
     pub source: Box<[u8]>,
     pub flags: ScriptFlags,
+    pub(crate) keyspace_use: KeyspaceUse,
     body_offset: usize,
     evictable: AtomicBool,
     last_use: AtomicU64,
@@ -88,6 +90,7 @@ impl Script {
             digest: ScriptDigest::from_source(source),
             source: source.into(),
             flags,
+            keyspace_use: KeyspaceUse::default(),
             body_offset: source.len() - body.len(),
             evictable: AtomicBool::new(origin == ScriptOrigin::Eval),
             last_use: AtomicU64::new(0),

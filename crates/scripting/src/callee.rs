@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 use std::rc::Rc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::cache::LocalScript;
 use super::functions::LoadedFunction;
@@ -14,12 +16,45 @@ pub enum Callee {
     Function(Rc<LoadedFunction>),
 }
 
+/// Whether the runs of a script or function have called keyspace-wide commands, such as `DBSIZE`.
+#[derive(Debug, Default)]
+pub struct KeyspaceUse {
+    has_run_with: AtomicBool,
+    has_run_without: AtomicBool,
+}
+
+impl KeyspaceUse {
+    /// Returns `true` if there have been runs, and each has called one.
+    #[inline]
+    pub fn is_expected(&self) -> bool {
+        self.has_run_with.load(Relaxed) && !self.has_run_without.load(Relaxed)
+    }
+
+    /// Records a complete run.
+    #[inline]
+    pub fn record(&self, has_called: bool) {
+        let flag = if has_called { &self.has_run_with } else { &self.has_run_without };
+        // Most runs only read the shared cache line.
+        if !flag.load(Relaxed) {
+            flag.store(true, Relaxed);
+        }
+    }
+}
+
 impl Callee {
     #[inline]
     pub fn flags(&self) -> ScriptFlags {
         match self {
             Self::Script(script) => script.flags,
             Self::Function(function) => function.flags,
+        }
+    }
+
+    #[inline]
+    pub fn keyspace_use(&self) -> &KeyspaceUse {
+        match self {
+            Self::Script(script) => &script.keyspace_use,
+            Self::Function(function) => &function.keyspace_use,
         }
     }
 

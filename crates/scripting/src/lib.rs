@@ -37,7 +37,7 @@ mod shebang;
 mod tests;
 
 pub use cache::{LocalScript, Script, ScriptCache, ScriptCacheStats, ScriptDigest, ScriptOrigin};
-pub use callee::Callee;
+pub use callee::{Callee, KeyspaceUse};
 pub use context::{Environment, ScriptResp};
 use functions::SharedRegistry;
 pub use host::{CallOutcome, Interrupt, InvalidCommand, LogLevel, ScriptHost};

@@ -219,7 +219,7 @@ fn check_conditions(call: &mut Call<'_>) -> bool {
 
 fn run_commands<'a>(
     exec: &mut Call<'_>,
-    commands: impl Iterator<Item = NestedCommand<'a>> + Clone,
+    mut commands: impl ExactSizeIterator<Item = NestedCommand<'a>> + Clone,
 ) -> Result<(), Stop> {
     // Look up all scripts now, because other clients can evict them from the cache. Under the
     // barrier they cannot, but the transaction itself can load and flush scripts.
@@ -232,7 +232,7 @@ fn run_commands<'a>(
     };
     let mut callees = commands.clone().filter_map(find_script).collect::<Vec<_>>().into_iter();
     let mut has_failed = false;
-    for (command, args, first_key) in commands {
+    while let Some((command, args, first_key)) = commands.next() {
         let (args, origin) = (&args, Origin::Transaction);
         let call = &mut Call::new(exec.executor, exec.client, command, args, exec.out, origin);
         call.first_key = first_key;
@@ -266,7 +266,9 @@ fn run_commands<'a>(
             // Later scripts must see the effect of a command such as `CONFIG SET` or `REPLICAOF`.
             call.executor.transaction.attempt.write_admission = None;
         }
-        if may_share_keyspace {
+        // A final `SORT` may have found many keys. The commit takes less time than locking them.
+        let commits_now = commands.len() == 0 && matches!(command.spec.run, Run::Extending(_));
+        if may_share_keyspace && !commits_now {
             call.executor.yield_if_due(call.executor.time.last_end)?;
         }
     }

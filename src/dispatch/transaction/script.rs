@@ -112,8 +112,10 @@ pub(in crate::dispatch) fn eval(
     }
     let mut keys = SmallVec::<[Key<'_>; 8]>::new();
     (0..key_count).for_each(|n| keys.push(routing::cached_key(call.executor, n, names[n])));
-    if !call.executor.transaction.is_on_fiber() && !call.executor.is_nested() {
-        // Without a fiber the script cannot become long, and its lock set would grow without limit.
+    // Without a fiber the script cannot become long, and its lock set would grow without limit.
+    let needs_barrier =
+        !call.executor.transaction.is_on_fiber() || callee.keyspace_use().is_expected();
+    if needs_barrier && !call.executor.is_nested() {
         call.executor.effects.locks.needs_barrier = true;
     }
     let resp = if call.client.is_resp3() { ScriptResp::Resp3 } else { ScriptResp::Resp2 };
@@ -184,6 +186,7 @@ fn run_locked(
         command_keys: take(&mut executor.buffers.script_keys),
         sorted_keys: Vec::new(),
         has_written: false,
+        uses_keyspace: false,
     };
     let mut host = Host {
         started: executor.ticks(),
@@ -207,6 +210,7 @@ fn run_locked(
     (client.cold_reads, client.dump) = (cold_reads, dump);
     executor.buffers.script_keys = take(&mut script.command_keys);
     stop.take().map_or(Ok(()), Err).inspect_err(|_| client.commands = commands)?;
+    callee.keyspace_use().record(script.uses_keyspace);
     executor.script_slot = script.slot;
     Ok(outcome)
 }
@@ -253,6 +257,8 @@ struct Script<'a> {
     /// The declared keys in sorted order. Built on the first lookup, and only if there are many.
     sorted_keys: Vec<Key<'a>>,
     has_written: bool,
+    /// It has called a keyspace-wide command.
+    uses_keyspace: bool,
 }
 
 impl ScriptHost for Host<'_> {
@@ -519,11 +525,14 @@ impl Script<'_> {
         let Call { executor, command, args, .. } = call;
         // The hint of the previous command points into the same buffer, so it must not stay.
         executor.nested_key_hint = None;
+        let has_barrier = executor.effects.locks.covers_keyspace;
         match command.spec.run {
-            _ if executor.effects.locks.covers_keyspace => return Ok(()),
-            Run::Local(_) => return Ok(()),
-            Run::OnShard(_) | Run::Extending(_) => {}
-            _ => return Err(Stop::NeedsBarrier),
+            Run::OnShard(_) | Run::Extending(_) if !has_barrier => {}
+            Run::OnShard(_) | Run::Extending(_) | Run::Local(_) => return Ok(()),
+            _ => {
+                self.uses_keyspace = true;
+                return if has_barrier { Ok(()) } else { Err(Stop::NeedsBarrier) };
+            }
         }
         // A declared key is latched, with everything that its blocked clients need. Only a key lock
         // can keep a write from serving them.

@@ -835,6 +835,25 @@ fn expiry_of_other_keys_does_not_restart_a_long_script() {
     assert!(call(client, "INFO threads").contains("transaction_retries=0"));
 }
 
+#[test]
+fn script_starts_under_the_barrier_only_if_every_run_has_needed_that() {
+    let body = "if ARGV[1] == 'count' then return redis.call('dbsize') end return 0";
+    let library =
+        format!("#!lua name=l\nredis.register_function('f', function(_, ARGV) {body} end)");
+    for (command, script) in [("EVAL", body), ("FCALL", "f")] {
+        let server = start_server("1", &[]);
+        let client = &mut server.client();
+        assert_eq!(client.call(&["FUNCTION", "LOAD", &library]).to_string(), "\"l\"");
+        for (argument, retries) in
+            [("count", 1), ("count", 1), ("other", 1), ("count", 2), ("count", 3)]
+        {
+            assert_eq!(client.call(&[command, script, "0", argument]).to_string(), ":0");
+            let threads = call(client, "INFO threads");
+            assert!(threads.contains(&format!("transaction_retries={retries},")), "{threads}");
+        }
+    }
+}
+
 /// The tests of redis-rs use it to make a server unresponsive.
 #[test]
 fn debug_sleep_delays_commands_without_keys_on_all_workers() {

@@ -14,6 +14,7 @@ use super::error::LibraryError;
 use super::library::{Library, LibrarySource};
 use super::register::RegisteredFunction;
 use super::registry::{Registry, SharedRegistry};
+use crate::callee::KeyspaceUse;
 use crate::context::{LuaContext, ScriptResp};
 use crate::host::{CallOutcome, Interrupt, InvalidCommand, LogLevel, ScriptHost};
 use crate::interpreter::{ScriptCall, ScriptOutcome};
@@ -29,6 +30,7 @@ const INLINE_NAME_BYTES: usize = 64;
 pub struct LoadedFunction {
     pub name: Box<str>,
     pub flags: ScriptFlags,
+    pub(crate) keyspace_use: KeyspaceUse,
     library: Arc<Library>,
     /// The index of the function in its library.
     index: usize,
@@ -124,8 +126,14 @@ impl FunctionEngine {
         let (library, function) = (library.clone(), &library.functions[index]);
         let (function_name, flags) = (function.name.clone(), function.flags);
         let callback = (self.token.clone(), self.resolve_callback(&library, index)?);
-        let function =
-            Rc::new(LoadedFunction { name: function_name, flags, library, index, callback });
+        let function = Rc::new(LoadedFunction {
+            name: function_name,
+            flags,
+            keyspace_use: KeyspaceUse::default(),
+            library,
+            index,
+            callback,
+        });
         self.by_name.insert(name.into_vec().into(), function.clone());
         Some(function)
     }

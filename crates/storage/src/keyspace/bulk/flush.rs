@@ -253,11 +253,16 @@ impl Keyspace<'_> {
 
     /// Like [`Keyspace::db_len`], but excludes the keys of hidden slots.
     pub fn visible_len(&self, db: u16) -> usize {
+        let len = match self.effects.locks.covers_keyspace {
+            // No other transaction has uncommitted changes.
+            true => self.store.totals.get_with_own_changes(db, false),
+            false => self.db_len(db),
+        };
         if !self.store.has_hidden_slots() {
-            return self.db_len(db);
+            return len;
         }
         let hidden = |shard| self.hidden_len(shard, db);
-        self.db_len(db) - (0..self.store.shards.count()).map(hidden).sum::<usize>()
+        len - (0..self.store.shards.count()).map(hidden).sum::<usize>()
     }
 
     /// Returns the number of keys with an expiry time in a database, over all shards.
