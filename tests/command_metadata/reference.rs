@@ -47,8 +47,9 @@ const COMMANDS_INTRODUCTION: &str = "\
 # Commands
 
 Each entry has the syntax, complexity and ACL categories of a command, and its differences from
-Redis or Valkey. [Compatibility](../compatibility.md) also has the differences that are not specific
-to one command.
+Redis or Valkey. The top of a page links to the differences of its whole group.
+[Compatibility](../compatibility.md) also has the differences that are not specific to one
+command.
 ";
 
 const DIRECTIVES_INTRODUCTION: &str = "\
@@ -262,7 +263,8 @@ fn directive_entry(directive: Description) -> String {
     entry += &item(&format!("Value: `{}`. {}", syntax.form.replace('|', " | "), syntax.range));
     entry += &match default.as_str() {
         "" | "\"\"" => item("Default: none"),
-        default => item(&format!("Default: `{default}`")),
+        // Commas separate the values of several lines.
+        default => item(&format!("Default: `{}`", default.replace(", ", "`, `"))),
     };
     entry += &item(match (directive.is_immutable, directive.is_protected) {
         (true, _) => "`CONFIG SET`: no",

@@ -26,19 +26,6 @@ REFERENCE_INTRODUCTION = (
     "[benchmarks.json](benchmarks.json). [Benchmarks](../benchmarks.md) has the method and the "
     "results of the default run.")
 
-LOSSES_MEASURED_BY_HAND = [
-    "An idle node of a cluster of 100 took 0.42% of a CPU, and 0.27% with Valkey. The suite "
-    "below was too noisy to show [this difference](../decisions/worker-costs.md#an-idle-cluster).",
-    "Loading an AOF with 16 values of 24 MB took 0.46 s of CPU time and up to 306 MB of memory. "
-    "Valkey took 0.31 s and 222 MB.",
-    "`COPY` and `DUMP` of a long list served 0.75 times as many requests per CPU second as in "
-    "Valkey.",
-    "A TLS client that starts its key exchange with P-384 cost 1.6 ms per connection, because "
-    "`ring` has no fast implementation of that curve.",
-    "`redis-cli --cluster reshard` took 7.6 to 8.9 s for 300 slots, and 5.4 to 6.3 s with Valkey. "
-    "The default run measures a [smaller case](../benchmarks.md#operations).",
-]
-
 METHOD = [
     "The servers run with their default settings, unless a section says otherwise. Periodic "
     "snapshots are disabled.",
@@ -87,9 +74,7 @@ def render(results: Results) -> str:
 
 def render_reference(results: Results) -> str:
     blocks = [NOTICE, "# Benchmark reference", paragraph(REFERENCE_INTRODUCTION),
-              *list_losses(results), "### Losses measured by hand",
-              "These figures are from earlier development builds. Valkey 9.1 ran without jemalloc.",
-              bullets(LOSSES_MEASURED_BY_HAND)]
+              *list_losses(results)]
     for name, suite in SUITES.items():
         if origins := sorted({results.origin(name, cell) for cell in results.cells(name)}):
             # The links in a description are relative to docs/.

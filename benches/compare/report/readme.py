@@ -38,8 +38,9 @@ def figures(results: Results, reference: Results) -> list[str]:
               "(docs/images/benchmarks.svg)", paragraph(summarize(results))]
     losses = largest_losses(results, reference)
     if items := [describe(loss) for loss in losses if loss.cell in DESCRIPTIONS]:
-        blocks += ["These are the largest losses, including those of the\n"
-                   "[specialized suites](docs/reference/benchmarks.md#losses):",
+        blocks += ["These are the largest losses there and in the\n"
+                   "[specialized suites](docs/reference/benchmarks.md#losses). Some\n"
+                   "[rare commands](docs/decisions/command-costs.md) lose by more.",
                    bullets(items)]
     return blocks
 
