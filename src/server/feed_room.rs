@@ -45,17 +45,18 @@ fn free_space(server: &Server, db: u16, now_ms: u64) -> (i64, bool) {
         server.engine.store.totals.memory(db),
         &server.databases.get(db).limit_state,
     );
-    let (mut free_bytes, mut may_delay) = (i64::MAX, true);
+    let (mut free_bytes, mut may_delay, maxmemory) = (i64::MAX, true, config.maxmemory.get());
     // Entries reach the device some time after they are appended.
     let device_bytes = server.free_device_bytes(2 * FREE_DEVICE_PERCENT);
     if let Some(bytes) = device_bytes {
         let has_room = bytes > 0 || server.free_device_bytes(FREE_DEVICE_PERCENT) > Some(0);
-        let maxmemory = config.maxmemory.get();
         let is_short = maxmemory > 0 && used > demotion_target_bytes(maxmemory);
         let is_stuck = is_short && server.is_demotion_exhausted(used);
         (free_bytes, may_delay) = (bytes, has_room && !is_stuck);
     }
-    let limits = device_bytes.is_none().then_some(memory).into_iter().chain([quota]);
+    // Without `maxmemory` nothing is demoted, so the limit of the cgroup applies.
+    let limits =
+        (device_bytes.is_none() || maxmemory == 0).then_some(memory).into_iter().chain([quota]);
     for (limit, used, state) in limits.filter(|(limit, ..)| *limit > 0) {
         let usable = i64::try_from(usable_bytes(limit)).unwrap_or(i64::MAX);
         free_bytes = free_bytes.min(usable.saturating_sub_unsigned(used));
