@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
 use crate::support::commands::{assert_replies, call, info};
 use crate::support::lock_holder::Holder;
-use crate::support::{Client, Server, TEST_TIMEOUT, free_port, wait_until};
+use crate::support::{Client, Server, TEST_TIMEOUT, free_port, in_namespace, wait_until};
 
 pub(crate) const JSON: (&str, &str) = ("Content-Type", "application/json");
 
@@ -336,21 +335,7 @@ fn metrics_do_not_wait_for_a_busy_worker() {
 /// Returns `true` if the test runs in its own network namespace, which has [`REMOTE_ADDRESS`].
 /// Otherwise reruns the test in one and returns `false`.
 pub(crate) fn in_network_namespace() -> bool {
-    let thread = std::thread::current();
-    let test = thread.name().expect("the harness names the thread after its test");
-    const INSIDE: &str = "TSUBAME_TEST_OWN_NETWORK";
-    if std::env::var_os(INSIDE).is_some() {
-        return true;
-    }
-    let script = format!("ip link set lo up && ip address add {REMOTE_ADDRESS} dev lo && \"$@\"");
-    let mut command = Command::new("unshare");
-    command.args(["-rn", "sh", "-c", &script, "sh"]).env(INSIDE, "1");
-    let program = std::env::current_exe().expect("the test executable should have a path");
-    let output = command.arg(program).args(["--ignored", "--exact", test]).output();
-    let output = output.expect("unshare should run");
-    let stdout = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(stdout.contains("ok. 1 passed"), "{stdout}");
-    false
+    in_namespace(&format!("ip address add {REMOTE_ADDRESS} dev lo"))
 }
 
 #[test]

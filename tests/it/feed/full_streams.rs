@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::{consume, entries, run};
 use crate::support::commands::{call, info, start};
 use crate::support::feed::stat;
-use crate::support::{Client, DEMOTE_ALL, Server, UNCOMPRESSED, wait_until};
+use crate::support::{Client, DEMOTE_ALL, Server, UNCOMPRESSED, in_namespace, wait_until};
 
 const THREADS: &[&str] = &["--threads", "2", "--hz", "100"];
 
@@ -155,6 +155,28 @@ fn delay_causes_no_refused_write_and_no_eviction() {
         (0..350).for_each(|n| run(client, &format!("SETRANGE other{n} 48000 x")));
         assert_eq!(info(client, "stats", "evicted_keys"), "0", "{limit:?}");
         assert!(entries(client).iter().any(|it| it.text("reason") == "trimmed"), "{limit:?}");
+    }
+}
+
+/// Regression test: a device lifted the limit, although nothing is demoted without `maxmemory`.
+#[test]
+#[ignore = "needs unshare, ip and mount namespaces"]
+fn delay_ends_at_the_limit_of_the_cgroup_in_a_namespace() {
+    // Of 64 MiB, the data may take 16.
+    let setup = "mount -t tmpfs none /sys/fs/cgroup && mkdir /sys/fs/cgroup/memory && echo 67108864 \
+        | tee /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes";
+    if !in_namespace(setup) {
+        return;
+    }
+    for tier in [&[][..], &["--tiered-storage-path", "tier", "--tiered-storage-size", "64mb"]] {
+        let feed = ["--change-feed", "feed events=expired maxlen=8"];
+        let (_server, mut client) = start_with_group(&[&feed, tier].concat());
+        let (client, start) = (&mut client, Instant::now());
+        expire_together(client, 600, "SETRANGE k# 48000 x; PEXPIRE k# 1");
+        wait_until("the data fits", || {
+            info(client, "memory", "used_memory").parse::<u64>().expect("a number") < 20 << 20
+        });
+        assert!(start.elapsed() < Duration::from_secs(59), "any delay ends after a minute");
     }
 }
 

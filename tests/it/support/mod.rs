@@ -618,6 +618,26 @@ fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("malformed reply: {what}"))
 }
 
+/// Returns `true` if the test runs in its own network and mount namespaces. Otherwise reruns the
+/// test in new ones, after the shell command `setup`, and returns `false`.
+pub(crate) fn in_namespace(setup: &str) -> bool {
+    let thread = std::thread::current();
+    let test = thread.name().expect("the harness names the thread after its test");
+    const INSIDE: &str = "TSUBAME_TEST_OWN_NAMESPACE";
+    if std::env::var_os(INSIDE).is_some() {
+        return true;
+    }
+    let script = format!("ip link set lo up && {setup} && \"$@\"");
+    let mut command = Command::new("unshare");
+    command.args(["-rnm", "sh", "-c", &script, "sh"]).env(INSIDE, "1");
+    let program = std::env::current_exe().expect("the test executable should have a path");
+    let output = command.arg(program).args(["--ignored", "--exact", test]).output();
+    let output = output.expect("unshare should run");
+    let stdout = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(stdout.contains("ok. 1 passed"), "{stdout}");
+    false
+}
+
 /// Polls until `condition` returns `true`. Panics with `description` after [`TIMEOUT`].
 pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT.get();
