@@ -17,7 +17,7 @@ use crate::dispatch::{
 };
 use crate::persistence::Persistence;
 use crate::server::Client;
-use crate::server::command::{CommandError, Run, Stop};
+use crate::server::command::{CommandError, Group, Run, Stop};
 use crate::server::replication::Halt;
 
 /// A command name from the primary is truncated to this length for INFO and the server log.
@@ -53,6 +53,9 @@ pub(super) struct BatchPlan {
     boundaries: Vec<Boundary>,
     /// The start of the unit with a CLUSTER command, which ends its batch.
     cluster_unit: Option<Boundary>,
+    /// The starts of the units that change a search definition. Indexes receive writes at a commit,
+    /// so one must come first.
+    search_units: Vec<Boundary>,
     /// The name of the unsupported command in the unit after the last boundary.
     unsupported: Option<String>,
     /// The bytes of unsupported commands that are skipped.
@@ -95,7 +98,7 @@ impl BatchPlan {
         boundaries.push(unit);
         let (mut cluster_unit, mut unsupported, mut skipped) = (None, None, Vec::new());
         let (mut last_write_end, mut in_transaction) = (0, false);
-        let (mut steps, mut may_stop) = (VecDeque::new(), Vec::new());
+        let (mut steps, mut may_stop, mut search_units) = (VecDeque::new(), Vec::new(), Vec::new());
         let (mut allows_task, mut has_undeclared_keys) = (true, false);
         for record in batch.records {
             let (args, byte) = (commands.args(record.spans()), record.bytes().end);
@@ -126,8 +129,12 @@ impl BatchPlan {
                             cluster_unit.get_or_insert(unit);
                             allows_task = false;
                         }
+                        let spec = logged.command.spec;
+                        if spec.is_irreversible && spec.group == Group::Module {
+                            search_units.push(unit);
+                        }
                         allows_task &= logged.locks_only_keys();
-                        has_undeclared_keys |= matches!(logged.command.spec.run, Run::Extending(_));
+                        has_undeclared_keys |= matches!(spec.run, Run::Extending(_));
                         last_write_end = byte;
                         client.set_last_command(Some(logged.command));
                         commands.push(logged, record.spans());
@@ -165,6 +172,7 @@ impl BatchPlan {
             generation,
             boundaries,
             cluster_unit,
+            search_units,
             unsupported,
             skipped,
             last_write_end,
@@ -191,13 +199,23 @@ impl BatchPlan {
     fn run_to_task(&mut self, executor: &mut Executor, client: &mut Client) -> PlanProgress {
         let (mut result, first) = (self.finish_task(), self.next_command);
         let end = self.cluster_unit.unwrap_or(self.last_boundary()).command_index;
+        let passed = self.search_units.partition_point(|unit| unit.command_index <= first);
+        let pause = self.search_units.get(passed).copied().filter(|unit| unit.command_index < end);
+        let end = pause.map_or(end, |unit| unit.command_index);
         loop {
             let (index, stop) = match result.and_then(|()| self.replay(executor, client, end)) {
                 Err((index, ReplayError::Stopped(stop @ (Stop::Offload | Stop::LoadValues)))) => {
                     (index, stop)
                 }
                 Err((_, ReplayError::Unreadable)) => return PlanProgress::Unreadable,
-                result => return PlanProgress::Ended(self.end(executor, client, result)),
+                result => {
+                    let Some(unit) = pause.filter(|_| result.is_ok()) else {
+                        return PlanProgress::Ended(self.end(executor, client, result));
+                    };
+                    self.append_to_log(executor, unit.byte);
+                    client.db = unit.db;
+                    return PlanProgress::Interrupted;
+                }
             };
             let unit = self.unit_of(index);
             self.append_to_log(executor, unit.byte);

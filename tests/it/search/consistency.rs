@@ -241,6 +241,31 @@ fn write_just_before_a_field_is_added_does_not_count_as_missing_it() {
     assert_eq!(keys(client, "ismissing(@x)"), "d:2");
 }
 
+/// Regression test: the index received the writes of a batch only after the new field.
+#[test]
+fn replica_indexes_earlier_writes_of_its_batch_before_a_field_is_added() {
+    let primary = start(&["--repl-diskless-sync-delay", "0"]);
+    let replica = start(&["--replicaof", &format!("127.0.0.1 {}", primary.port)]);
+    let (client, follower) = (&mut primary.client(), &mut replica.client());
+    // A full sync would be followed by a scan.
+    wait_until("the link is up", || info(follower, "replication", "master_link_status") == "up");
+    run(client, &[CREATE]);
+    replica.while_stopped(|| {
+        // Several workers apply a long sequence.
+        for (field, writes) in [("x", 1), ("y", 300)] {
+            (0..writes).for_each(|n| run(client, &[&format!("HSET d:{field}{n} x 1 y 1")]));
+            let alter = format!("FT.ALTER i SKIPINITIALSCAN SCHEMA ADD {field} TAG INDEXMISSING");
+            run(client, &[&alter]);
+        }
+        run(client, &["HSET d:last y 1"]);
+    });
+    wait_until("the last write arrives", || call(follower, "EXISTS d:last") == ":1");
+    for client in [client, follower] {
+        let queries = ["@x:{1}", "@y:{1}", "ismissing(@x)", "ismissing(@y)"];
+        assert_eq!(queries.map(|text| count(client, text)), [300, 1, 1, 0]);
+    }
+}
+
 #[test]
 fn cursor_returns_each_document_once_while_they_are_rewritten() {
     let server = start(&[]);
