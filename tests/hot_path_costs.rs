@@ -790,6 +790,45 @@ fn instructions_counted_by_valgrind_do_not_grow_with_the_shards() {
     assert!(count < 2_000_000, "a read with a full tracking table: {count} instructions");
 }
 
+#[test]
+#[ignore = "needs valgrind"]
+fn instructions_counted_by_valgrind_do_not_grow_with_the_waiting_clients() {
+    let _exclusive = lock_server();
+    let options = ["--threads", "2", "--hz", "1"];
+    let mut server = CountedServer::restart(support::Server::start(&options), &options);
+    let mut clients = Vec::new();
+    for (size, count) in [("few", 2), ("many", 200)] {
+        for n in 0..count {
+            // Job queues shuffle their keys, or give each worker its own destination.
+            let queues = if n % 2 == 0 { "queue:@ other:@" } else { "other:@ queue:@" };
+            for line in [format!("BRPOP {queues}"), format!("BRPOPLPUSH source:@ {n}:@")] {
+                let requests = format!("WATCH watched:@\r\n{line} 0\r\n").replace('@', size);
+                let mut client = server.server.client();
+                client.send_raw(requests.as_bytes()).expect("the server accepts requests");
+                clients.push(client);
+            }
+        }
+    }
+    support::commands::wait_for_blocked(&mut server.client, &clients.len().to_string());
+    let mset = format!("MSET{}", " watched:@ 1".repeat(50));
+    let growing = [
+        "EVAL redis.call('LPOP','queue:@') 0",
+        "EVAL for\ti=1,1500\tdo\tredis.call('LPOP',KEYS[1])end 1 source:@",
+        &mset,
+    ]
+    .into_iter()
+    .filter(|commands| {
+        // Background work can add to a count.
+        (0..3).all(|_| {
+            let [few, many] =
+                ["few", "many"].map(|size| server.instructions(&commands.replace('@', size)));
+            eprintln!("{commands:.40}: {few} and {many} instructions");
+            2 * many > 3 * few
+        })
+    });
+    assert_eq!(Vec::from_iter(growing), [""; 0]);
+}
+
 /// Each command is compared with another one that has to do the same work.
 #[test]
 #[ignore = "needs valgrind"]
@@ -825,7 +864,13 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
     let ints = String::from_iter((1..=20).map(|n| format!(" ints:{n}")));
     let trim = "COPY list copy REPLACE; EVAL redis.call('LTRIM',KEYS[1],@,-1) 1 copy";
     let count_keys = format!("SELECT @; MULTI{}; EXEC; SELECT 0", "; DBSIZE".repeat(20));
+    for (user, sigil) in [("channels", '&'), ("keys", '~')] {
+        let patterns = String::from_iter((0..1000).map(|n| format!(" {sigil}{n}")));
+        let line = format!("ACL SETUSER {user}{patterns}");
+        assert_eq!(support::commands::call(&mut clients[0], &line), "+OK");
+    }
     let pairs: [([&str; 2], f64); _] = [
+        (["ACL SETUSER channels on", "ACL SETUSER keys on"], 10.0),
         (["ZSCAN zset 0", "HSCAN hash 0"], 1.3),
         ([&format!("SUNION{ints}"), &format!("SINTER{ints}")], 1.5),
         (["SORT list BY nosort LIMIT 3500 1", "LRANGE list 3500 3500"], 1.3),

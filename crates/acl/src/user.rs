@@ -1,7 +1,7 @@
 //! An ACL user: credentials and permissions.
 
 use std::borrow::Borrow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
@@ -354,9 +354,9 @@ impl User {
     /// Returns `true` if every channel pattern of `previous` is still allowed. Patterns are
     /// compared literally.
     pub(super) fn keeps_channels_of(&self, previous: &User) -> bool {
-        let has = |pattern: &Vec<u8>| {
-            self.selectors.iter().any(|selector| selector.channel_patterns().contains(pattern))
-        };
+        let patterns: HashSet<_> =
+            self.selectors.iter().flat_map(Permissions::channel_patterns).collect();
+        let has = |pattern| patterns.contains(pattern);
         self.selectors.iter().any(Permissions::has_all_channels)
             || previous.selectors.iter().all(|before| {
                 !before.has_all_channels() && before.channel_patterns().iter().all(has)

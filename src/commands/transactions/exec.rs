@@ -139,7 +139,9 @@ fn watch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let flag = cx.client.watch_flag();
     let (db, now_ms) = (cx.ks.db, cx.ks.now_ms);
-    for name in args.from(1).iter() {
+    // `EXEC` fails anyway, and a shard no longer knows that the client watches a changed key.
+    let is_dirty = flag.load(Ordering::Relaxed);
+    for name in args.from(1).iter().filter(|_| !is_dirty) {
         let key = Key::new(name);
         // WATCH does not wait for a busy script. If that script may have written the key, EXEC
         // fails.

@@ -53,7 +53,7 @@ pub(super) struct BlockedCall {
     flags: ClientFlags,
     handle: Arc<BlockHandle>,
     /// All keys of the command, including those that it is not blocked on.
-    pub keys: Vec<KeyId>,
+    pub keys: Arc<[KeyId]>,
     retry_at_ms: Option<Arc<AtomicU64>>,
 }
 
@@ -89,10 +89,9 @@ pub(super) fn block_client(call: &mut Call<'_>, mut request: BlockRequest, start
     // The wait is numbered under the latches of the keys, so numbers ascend in every wait queue.
     let number = executor.server.engine.next_wait_number.fetch_add(1, Ordering::Relaxed);
     let handle = Arc::new(BlockHandle::new(number));
-    let mut keys: Vec<KeyId> = command.key_names(*args).map(|key| key.id()).collect();
-    keys.shrink_to_fit();
+    let keys: Arc<[KeyId]> = command.key_names(*args).map(|key| key.id()).collect();
     request.keys.shrink_to_fit();
-    let shards = executor.shards_of(&keys);
+    let shards = executor.shards_of(&*keys);
     let owned_args = Arc::new(request.args.unwrap_or_else(|| OwnedArgs::copy(args)));
     let spent_ticks = executor.ticks().wrapping_sub(start);
     let retry_ms = request.retry_ms.map(|at| Arc::new(AtomicU64::new(at)));
@@ -107,10 +106,10 @@ pub(super) fn block_client(call: &mut Call<'_>, mut request: BlockRequest, start
         tracking: client.tracking.clone(),
         flags: client.flags & TRACKING_FLAGS,
         handle: handle.clone(),
-        keys,
+        keys: keys.clone(),
         retry_at_ms: retry_ms.clone(),
     });
-    let waiter = Waiter::new(handle.clone(), request.kind, &shards, call);
+    let waiter = Waiter::new(handle.clone(), request.kind, &keys, &shards, call);
     for key in &request.keys {
         let key = Key::new(key);
         executor.shard_mut(key.slot).waiters.add(client.db, &key, waiter.clone());
@@ -214,9 +213,10 @@ pub(super) fn add_blocked_client_keys(executor: &mut Executor, keys: &[KeyId]) -
         return true;
     }
     let mut seen: HashSet<u64> = keys.iter().map(|key| key.hash).collect();
+    let mut seen_sets = HashSet::new();
     while let Some(key) = pending.pop() {
-        let first_new = pending.len();
-        pending.extend(keys_of_waiters(executor, key).filter(|other| seen.insert(other.hash)));
+        let (first_new, found) = (pending.len(), keys_of_waiters(executor, key, &mut seen_sets));
+        pending.extend(found.filter(|other| seen.insert(other.hash)));
         let mut ks = executor.keyspace(0);
         if !pending[first_new..].iter().all(|other| ks.add_to_lock_set(*other)) {
             return false;
@@ -225,11 +225,15 @@ pub(super) fn add_blocked_client_keys(executor: &mut Executor, keys: &[KeyId]) -
     true
 }
 
-/// Returns all keys of the clients that are blocked on a latched key.
-pub(super) fn keys_of_waiters(executor: &Executor, key: KeyId) -> impl Iterator<Item = KeyId> {
-    let waiters = executor.shard(key.slot).waiters.for_hash(key.hash);
-    let calls = waiters.filter_map(|waiter| waiter.call.downcast_ref::<BlockedCall>());
-    calls.filter(|call| call.keys.len() > 1).flat_map(|call| call.keys.iter().copied())
+/// Returns all keys of the clients that are blocked on a latched key. Skips the key sets whose
+/// hashes are in `seen_sets`, and adds the others to it.
+pub(super) fn keys_of_waiters(
+    executor: &Executor,
+    key: KeyId,
+    seen_sets: &mut HashSet<u64>,
+) -> impl Iterator<Item = KeyId> {
+    let sets = executor.shard(key.slot).waiters.key_sets(key.hash);
+    sets.filter(|set| seen_sets.insert(set.hash)).flat_map(|set| set.keys.iter().copied())
 }
 
 /// Returns `true` if the key can be accessed now: its shard is latched and it is not locked. A

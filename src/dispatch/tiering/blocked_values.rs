@@ -123,10 +123,10 @@ fn available_keys(executor: &Executor, ready: &[ReadyKey]) -> Vec<KeyId> {
 fn keys_to_lock(executor: &Executor) -> Vec<KeyId> {
     let (mut pending, mut seen) =
         (available_keys(executor, &executor.effects.ready), HashSet::new());
-    let mut keys = Vec::new();
+    let (mut keys, mut seen_sets) = (Vec::new(), HashSet::new());
     while let Some(key) = pending.pop() {
         if seen.insert(key.hash) && blocking::is_available(executor, key) {
-            let found = blocking::keys_of_waiters(executor, key);
+            let found = blocking::keys_of_waiters(executor, key, &mut seen_sets);
             pending.extend(found.filter(|it| !seen.contains(&it.hash)));
             keys.push(key);
         }

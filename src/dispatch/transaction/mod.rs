@@ -368,8 +368,18 @@ impl Call<'_> {
         let mut names = self.command.key_names(*self.args).peekable();
         executor.nested_key_hint = names.peek().map(KeyHint::new);
         let keys: SmallVec<[KeyId; 8]> = names.map(|key| key.id()).collect();
-        if executor.transaction.is_long() {
-            executor.relatch(&executor.shards_of(&keys), is_write);
+        let (is_long, mut adds_waiters) = (executor.transaction.is_long(), is_write);
+        if is_long {
+            let shards = executor.shards_of(&keys);
+            executor.relatch(&shards, false);
+            // Only the first write to a key visits its blocked clients.
+            adds_waiters &= keys.iter().any(|key| {
+                let shard = executor.shard(key.slot);
+                shard.waiters.has_waiters(key.hash) && !shard.locked.covers_waiters(key.hash)
+            });
+            if adds_waiters {
+                executor.relatch(&shards, true);
+            }
         }
         // The transaction would have waited for a snapshot if it had declared such a key.
         let mut is_added = !(executor.server.has_snapshot_backpressure()
@@ -382,10 +392,16 @@ impl Call<'_> {
             }));
         let mut ks = executor.keyspace(0);
         is_added &= keys.iter().fold(true, |all, key| ks.add_for_access(*key) & all);
-        if !is_added || is_write && !blocking::add_blocked_client_keys(executor, &keys) {
+        if !is_added || adds_waiters && !blocking::add_blocked_client_keys(executor, &keys) {
             return Err(Stop::Conflict);
         }
-        if executor.transaction.is_long() { executor.lock_keys(false) } else { Ok(()) }
+        if is_long {
+            executor.lock_keys(false)?;
+            for key in keys.iter().filter(|_| adds_waiters) {
+                executor.shard_mut(key.slot).locked.cover_waiters(key.hash);
+            }
+        }
+        Ok(())
     }
 }
 

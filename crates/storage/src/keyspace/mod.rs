@@ -22,7 +22,7 @@ pub use crate::key::{Key, KeyHint, KeyId, key_slot, pattern_slot};
 pub use bulk::listing::{KeyCollector, KeyNames};
 pub use bulk::loading::DuplicateKey;
 pub use bulk::snapshot::{Block, ColdBytes, EntrySink, RemovedTables};
-pub use changes::blocked::{BlockedKind, Waiter, Waiters};
+pub use changes::blocked::{BlockedKind, KeySet, Waiter, Waiters};
 pub use changes::documents::{
     ChangedDocuments, DatabaseReset, DocumentReader, DocumentReaders, SEARCH_DB,
 };

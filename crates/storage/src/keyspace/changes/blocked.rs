@@ -5,6 +5,7 @@
 //! time out or disconnect concurrently on its own worker. Its [`BlockHandle`] resolves that race.
 
 use std::any::Any;
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use smallvec::SmallVec;
 use tsubame_base::shard::{BlockHandle, ShardSet};
 use tsubame_base::sys::Buffer;
 
-use crate::key::Key;
+use crate::key::{Key, KeyId};
 use crate::object::obj::ObjType;
 
 /// The value type that a blocked client waits for.
@@ -42,11 +43,21 @@ impl BlockedKind {
     }
 }
 
+/// The keys of a blocked command, including those that it is not blocked on.
+#[derive(Debug, Clone)]
+pub struct KeySet {
+    pub keys: Arc<[KeyId]>,
+    /// Independent of the order of the keys, because job queues shuffle them.
+    pub hash: u64,
+}
+
 /// A blocked client. The queues of all its keys share it.
 #[derive(Debug)]
 pub struct Waiter {
     pub handle: Arc<BlockHandle>,
     pub kind: BlockedKind,
+    /// All keys of its command, if there are several.
+    key_set: Option<KeySet>,
     /// All shards that its command needs, if there are several.
     shards: Option<Box<ShardSet>>,
     /// The state that `dispatch` needs to run the command again. It is opaque to this module.
@@ -54,25 +65,30 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    /// `shards` is the set of all shards that the command needs.
+    /// `keys` and `shards` are all those that the command needs.
     pub fn new(
         handle: Arc<BlockHandle>,
         kind: BlockedKind,
+        keys: &Arc<[KeyId]>,
         shards: &ShardSet,
         call: Arc<dyn Any + Send + Sync>,
     ) -> Arc<Self> {
         let shards = shards.iter().nth(1).map(|_| Box::new(*shards));
-        Arc::new(Self { handle, kind, shards, call })
+        let hash = keys.iter().fold(0, |sum, key| key.hash.wrapping_add(sum));
+        let key_set = (keys.len() > 1).then(|| KeySet { keys: keys.clone(), hash });
+        Arc::new(Self { handle, kind, key_set, shards, call })
     }
 }
 
 /// A key with at least one blocked client.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct BlockingKey {
     db: u16,
     name: Box<[u8]>,
     /// Waiters in arrival order, which is also the order of their sequence numbers.
     queue: VecDeque<Arc<Waiter>>,
+    /// The distinct key sets of the waiters, by hash, and the number of waiters with each.
+    key_sets: HashMap<u64, (KeySet, usize), BuildHasherDefault<IdentityHasher>>,
     /// Number of waiters that a deletion of the key wakes.
     deletion_waiters: usize,
     /// The key has changed and is queued for serving its waiters.
@@ -140,18 +156,27 @@ impl Waiters {
         waiters.map(Arc::as_ref).filter(|waiter| !waiter.handle.has_ended())
     }
 
+    /// Returns the keys of those clients that have several. Each set occurs once per database.
+    pub fn key_sets(&self, hash: u64) -> impl Iterator<Item = &KeySet> {
+        let keys = self.keys.get(&hash).into_iter().flatten();
+        keys.flat_map(|key| key.key_sets.values().map(|(set, _)| set))
+    }
+
     /// Appends a waiter to the queue of a key.
     pub fn add(&mut self, db: u16, key: &Key<'_>, waiter: Arc<Waiter>) {
         self.cross_shard.add(&waiter);
         let same_hash = self.keys.entry(key.hash).or_default();
         let found = same_hash.iter().position(|other| other.db == db && *other.name == *key.bytes);
         let index = found.unwrap_or_else(|| {
-            let (name, queue) = (key.bytes.into(), VecDeque::new());
-            same_hash.push(BlockingKey { db, name, queue, deletion_waiters: 0, is_ready: false });
+            same_hash.push(BlockingKey { db, name: key.bytes.into(), ..BlockingKey::default() });
             same_hash.len() - 1
         });
-        same_hash[index].deletion_waiters += usize::from(waiter.kind == BlockedKind::AnyChange);
-        same_hash[index].queue.push_back(waiter);
+        let key = &mut same_hash[index];
+        if let Some(set) = &waiter.key_set {
+            key.key_sets.entry(set.hash).or_insert_with(|| (set.clone(), 0)).1 += 1;
+        }
+        key.deletion_waiters += usize::from(waiter.kind == BlockedKind::AnyChange);
+        key.queue.push_back(waiter);
     }
 
     fn find(&mut self, db: u16, key: &Key<'_>) -> Option<&mut BlockingKey> {
@@ -168,7 +193,7 @@ impl Waiters {
         after: Option<u64>,
         kind: Option<ObjType>,
     ) -> Option<Arc<Waiter>> {
-        let key = self.find(db, key)?;
+        let key = self.find(db, key).filter(|key| kind.is_some() || key.deletion_waiters > 0)?;
         let first = after.map_or(0, |number| key.position(number + 1));
         let mut rest = key.queue.range(first..);
         rest.find(|waiter| waiter.kind.is_served_by(kind) && !waiter.handle.has_ended()).cloned()
@@ -200,6 +225,14 @@ impl Waiters {
         for waiter in found.queue.drain(range) {
             found.deletion_waiters -= usize::from(waiter.kind == BlockedKind::AnyChange);
             self.cross_shard.remove(&waiter);
+            if let Some(set) = &waiter.key_set
+                && let Entry::Occupied(mut entry) = found.key_sets.entry(set.hash)
+            {
+                entry.get_mut().1 -= 1;
+                if entry.get().1 == 0 {
+                    entry.remove();
+                }
+            }
         }
         if found.queue.is_empty() {
             same_hash.retain(|other| !other.queue.is_empty());
@@ -211,6 +244,7 @@ impl Waiters {
             }
         } else {
             found.queue.shrink_if_sparse();
+            found.key_sets.shrink_if_sparse();
         }
         self.cross_shard.refresh(self.keys.values().flatten().flat_map(|key| &key.queue));
     }
@@ -287,7 +321,8 @@ mod tests {
         shards: &ShardSet,
     ) -> Arc<BlockHandle> {
         let handle = Arc::new(BlockHandle::new(number));
-        let waiter = Waiter::new(handle.clone(), BlockedKind::List, shards, Arc::new(()));
+        let ids = keys.iter().map(|key| Key::new(key.as_bytes()).id()).collect();
+        let waiter = Waiter::new(handle.clone(), BlockedKind::List, &ids, shards, Arc::new(()));
         for key in keys {
             waiters.add(0, &Key::new(key.as_bytes()), waiter.clone());
         }
@@ -334,8 +369,8 @@ mod tests {
         wait(&mut waiters, 0, &["k"], &ShardSet::EMPTY);
         assert!(!waiters.mark_ready(0, &key, None));
         let handle = Arc::new(BlockHandle::new(1));
-        let (kind, call) = (BlockedKind::AnyChange, Arc::new(()));
-        waiters.add(0, &key, Waiter::new(handle.clone(), kind, &ShardSet::EMPTY, call));
+        let (kind, keys, call) = (BlockedKind::AnyChange, [key.id()].into(), Arc::new(()));
+        waiters.add(0, &key, Waiter::new(handle.clone(), kind, &keys, &ShardSet::EMPTY, call));
         assert!(waiters.mark_ready(0, &key, None));
         assert_eq!(waiters.next(0, &key, None, None).map(|waiter| waiter.kind), Some(kind));
         waiters.clear_ready(0, &key);
@@ -357,6 +392,20 @@ mod tests {
         waiters.remove(0, &key, &handle);
         assert!(!waiters.mark_ready(0, &key, list) && !waiters.has_waiters(key.hash));
         assert_eq!(waiters.len(), 1);
+    }
+
+    #[test]
+    fn key_set_is_listed_once_until_its_last_waiter_leaves() {
+        let (mut waiters, key) = (Waiters::default(), Key::new(b"k"));
+        let commands = [&["k", "a"][..], &["k", "b", "k"], &["a", "k"], &["k"]];
+        let handles =
+            (0..).zip(commands).map(|(n, keys)| wait(&mut waiters, n, keys, &ShardSet::EMPTY));
+        let mut counts = Vec::new();
+        for handle in Vec::from_iter(handles) {
+            counts.push(waiters.key_sets(key.hash).count());
+            waiters.remove(0, &key, &handle);
+        }
+        assert_eq!(counts, [2, 2, 1, 0]);
     }
 
     /// A writer adds one precomputed set to its own, however many clients are blocked. Shards of

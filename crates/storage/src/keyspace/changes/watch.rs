@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -72,28 +73,20 @@ impl Watchers {
     }
 
     pub fn remove(&mut self, db: u16, key: &[u8], flag: &WatchFlag) {
-        let id = hash_bytes(key);
-        if let Some(watchers) = self.keys.get_mut(&id) {
-            watchers.retain(|other| !other.is(db, key, flag));
-            watchers.shrink_if_sparse();
-            if watchers.is_empty() {
-                self.keys.remove(&id);
-                self.keys.shrink_if_sparse();
-            }
-        }
+        self.retain(key, |other| !other.is(db, key, flag));
     }
 
     /// Reports a change to the watchers of a key. `exists` is the state of the key after the
-    /// change.
+    /// change. Removes those that it marks as dirty, so that later changes do not visit them.
     pub fn touch(&mut self, db: u16, key: &[u8], exists: bool) {
-        let watchers = self.keys.get_mut(&hash_bytes(key)).into_iter().flatten();
-        for watcher in watchers.filter(|it| it.watches(db, key)) {
-            if watcher.was_expired && !exists {
-                watcher.was_expired = false;
-            } else {
+        self.retain(key, |watcher| {
+            let is_changed =
+                watcher.watches(db, key) && (!take(&mut watcher.was_expired) || exists);
+            if is_changed {
                 mark_dirty(watcher);
             }
-        }
+            !is_changed
+        });
     }
 
     /// Reports a flush or swap of `db` to its watchers. `lookup` returns whether a key existed
@@ -113,6 +106,19 @@ impl Watchers {
                 (true, Presence::Expired) => {}
                 (false, Presence::Expired) if !existed => watcher.was_expired = true,
                 _ => mark_dirty(watcher),
+            }
+        }
+    }
+
+    /// Filters the watchers of all keys with the hash of `key`.
+    fn retain(&mut self, key: &[u8], keep: impl FnMut(&mut Watcher) -> bool) {
+        let id = hash_bytes(key);
+        if let Some(watchers) = self.keys.get_mut(&id) {
+            watchers.retain_mut(keep);
+            watchers.shrink_if_sparse();
+            if watchers.is_empty() {
+                self.keys.remove(&id);
+                self.keys.shrink_if_sparse();
             }
         }
     }

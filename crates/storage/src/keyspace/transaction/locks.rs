@@ -56,6 +56,9 @@ struct KeyLock {
     was_volatile: bool,
     /// It may have had a type with labels before the transaction.
     had_labels: bool,
+    /// The owner also owns all keys of the clients that a write to this key may unblock. No client
+    /// can block on a locked key, so that stays true.
+    covers_waiters: bool,
 }
 
 /// The numbers of locked keys that exist, which eviction has to skip.
@@ -130,6 +133,16 @@ impl LockedKeys {
     #[inline]
     pub fn owner(&self, hash: u64) -> Option<RequestId> {
         self.get(hash).map(|lock| lock.owner)
+    }
+
+    /// Returns `true` if [`LockedKeys::cover_waiters`] was called since the key was locked.
+    pub fn covers_waiters(&self, hash: u64) -> bool {
+        self.get(hash).is_some_and(|lock| lock.covers_waiters)
+    }
+
+    /// Records that the owner of a key also owns the keys of all clients that it may unblock.
+    pub fn cover_waiters(&mut self, hash: u64) {
+        self.0.entry(hash).and_modify(|lock| lock.covers_waiters = true);
     }
 
     pub(crate) fn is_in_transaction(&self, hash: u64) -> bool {
@@ -296,9 +309,16 @@ impl Keyspace<'_> {
             (existed, was_volatile) = (true, was_volatile || entry.expires_at_ms().is_some());
             had_labels |= has_labeled_type(&entry);
         }
-        let is_migration = kind == OwnerKind::Migration;
-        let lock =
-            KeyLock { owner, slot: key.slot, is_migration, existed, was_volatile, had_labels };
+        let (slot, is_migration, covers_waiters) = (key.slot, kind == OwnerKind::Migration, false);
+        let lock = KeyLock {
+            owner,
+            slot,
+            is_migration,
+            existed,
+            was_volatile,
+            had_labels,
+            covers_waiters,
+        };
         shard.locked.0.insert(key.hash, lock);
         store.locked_counts.keys.fetch_add(existed.into(), Ordering::Relaxed);
         store.locked_counts.volatile.fetch_add(was_volatile.into(), Ordering::Relaxed);
