@@ -11,7 +11,7 @@ use tokio::time::{Instant, interval, timeout};
 use tsubame_acl::Account;
 use tsubame_base::protocol::RespVersion;
 use tsubame_base::sys::lazy_free::LARGE_BYTES;
-use tsubame_base::sys::unix_ms;
+use tsubame_base::sys::{TemporaryMemory, allocation_bytes, kind, unix_ms};
 use tsubame_cluster::SlotSet;
 use tsubame_cluster::import_limit::{NO_ROOM_FOR_IMPORT, import_memory_max};
 use tsubame_consensus::ConsensusError;
@@ -299,6 +299,7 @@ impl Import {
         self.prepare().await?;
         write_half.write_all(b"+OK\r\n").await?;
         let idle_timeout = self.server.config.repl_timeout.get();
+        let input_memory = TemporaryMemory::<kind::Migrations>::default();
         let (mut decoder, mut last_received_at) =
             (LogDecoder::new(LogFormat::Migration), Instant::now());
         let (mut ticks, mut checks) = (interval(ACK_INTERVAL), interval(CHECK_INTERVAL));
@@ -306,6 +307,8 @@ impl Import {
             self.check()?;
             let bytes = decoder.input();
             bytes.reserve(READ_BYTES);
+            // This also covers a large batch, which takes the buffer with it.
+            input_memory.set(allocation_bytes(bytes.capacity()));
             if self.granted_at.is_some()
                 && !self.server.debug.prevents_migration_failover.load(Ordering::Relaxed)
             {

@@ -222,6 +222,18 @@ fn noevict_import_yields_its_memory_to_the_clients_of_the_target() {
     assert_eq!(call_node(target, "DBSIZE"), ":150");
 }
 
+/// Regression test: the value counted twice, because its input buffer did too.
+#[test]
+fn noevict_import_accepts_a_large_value_that_fits() {
+    let [source, target] = &start_two_nodes();
+    limit_memory(target);
+    let link = &mut target.client();
+    run(link, &format!("{} NOEVICT", establish(source, 0, SLOT)));
+    link.send(&["SET", "{b}key", &"v".repeat(7_000_000)]).expect("the target reads the value");
+    wait_until("the key has arrived", || keys_in_slot(target) == ":1");
+    assert_eq!(info(target, "evicted_keys"), 0);
+}
+
 #[test]
 fn noevict_import_of_a_large_value_leaves_no_backlog_that_evicts() {
     let [source, target] = &start_two_nodes();
