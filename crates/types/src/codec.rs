@@ -168,7 +168,7 @@ fn with_compression<R>(work: impl FnOnce(&mut CCtx<'static>) -> R) -> R {
             (context, TemporaryMemory::default())
         });
         let result = work(context);
-        memory.set(context.sizeof());
+        memory.set(size_class(context.sizeof()));
         result
     })
 }
