@@ -125,6 +125,7 @@ pub(super) async fn run(
         granted_at: None,
         map_version: 0,
         catch_up: None,
+        input_memory: TemporaryMemory::default(),
         term: None,
         handover: None,
         source_definitions: Entries::default(),
@@ -270,6 +271,8 @@ struct Import {
     /// Set after the snapshot, while this node and its replicas catch up with the changes.
     catch_up: Option<CatchUp>,
     replicas: ReplicaWait,
+    /// The input buffer, and the large batch that is being applied.
+    input_memory: TemporaryMemory<kind::Migrations>,
     /// With strong consistency, the term in which the import began.
     term: Option<u64>,
     /// Set once the consensus group knows that this shard has the keys.
@@ -299,7 +302,6 @@ impl Import {
         self.prepare().await?;
         write_half.write_all(b"+OK\r\n").await?;
         let idle_timeout = self.server.config.repl_timeout.get();
-        let input_memory = TemporaryMemory::<kind::Migrations>::default();
         let (mut decoder, mut last_received_at) =
             (LogDecoder::new(LogFormat::Migration), Instant::now());
         let (mut ticks, mut checks) = (interval(ACK_INTERVAL), interval(CHECK_INTERVAL));
@@ -307,8 +309,7 @@ impl Import {
             self.check()?;
             let bytes = decoder.input();
             bytes.reserve(READ_BYTES);
-            // This also covers a large batch, which takes the buffer with it.
-            input_memory.set(allocation_bytes(bytes.capacity()));
+            self.exempt_input(allocation_bytes(bytes.capacity()));
             if self.granted_at.is_some()
                 && !self.server.debug.prevents_migration_failover.load(Ordering::Relaxed)
             {
@@ -354,11 +355,25 @@ impl Import {
                     sent?;
                 }
             }
+            // The input does not count towards `maxmemory`, so nothing else would limit it.
+            if decoder.bytes().len() >= LARGE_BYTES {
+                self.check_size(decoder.bytes().len()).await?;
+            }
             if self.catch_up.is_some() && self.has_caught_up(received_len)? {
                 self.catch_up = None;
                 self.job.set_state(MigrationState::WaitingForPaused);
                 write_half.write_all(&syncslots_command("REQUEST-PAUSE")).await?;
             }
+        }
+    }
+
+    /// Sets the bytes of input that do not count towards `maxmemory`.
+    fn exempt_input(&self, bytes: usize) {
+        let is_large_change = bytes.abs_diff(self.input_memory.get()) >= LARGE_BYTES;
+        self.input_memory.set(bytes);
+        // The accounting sees the exemption at once, but the allocation only in a correction.
+        if is_large_change {
+            self.server.memory.accounting.correct();
         }
     }
 
@@ -452,8 +467,17 @@ impl Import {
             if decoder.records().is_empty() {
                 break;
             }
-            let commands = self.resolve_commands(decoder.take(decoder.records().len()))?;
+            let batch = decoder.take(decoder.records().len());
+            let buffer_bytes = allocation_bytes(decoder.capacity());
+            let is_large = batch.bytes.capacity() >= LARGE_BYTES;
+            if is_large {
+                self.exempt_input(buffer_bytes + allocation_bytes(batch.bytes.capacity()));
+            }
+            let commands = self.resolve_commands(batch)?;
             self.replay(commands).await?;
+            if is_large {
+                self.exempt_input(buffer_bytes);
+            }
         }
         Ok(control)
     }
@@ -591,7 +615,7 @@ impl Import {
             ("paused", MigrationState::WaitingForPaused) => {
                 self.resolve_definitions().await?;
                 self.wait_for_durability().await?;
-                self.check_final_size().await?;
+                self.check_size(0).await?;
                 self.handover = Handover::begin(&self.server, &job, self.term).await?;
                 if let Some(handover) = &self.handover {
                     check_job(&job)?;
@@ -644,14 +668,14 @@ impl Import {
         }
     }
 
-    /// Checks that a `NOEVICT` import fits, now that all its commands have been applied.
-    async fn check_final_size(&self) -> Result<(), ImportError> {
+    /// Checks that a `NOEVICT` import fits, with `pending` bytes that have not been applied yet.
+    async fn check_size(&self, pending: usize) -> Result<(), ImportError> {
         if !self.job.forbids_eviction {
             return Ok(());
         }
         self.server.memory.accounting.correct();
-        let job = self.job.clone();
-        let checked = on_worker(&self.server, move |executor| check_room(executor, &job, 0));
+        let (job, bytes) = (self.job.clone(), pending as u64);
+        let checked = on_worker(&self.server, move |executor| check_room(executor, &job, bytes));
         checked.await.ok_or(ImportError::ShuttingDown)?
     }
 

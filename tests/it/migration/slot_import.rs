@@ -222,16 +222,38 @@ fn noevict_import_yields_its_memory_to_the_clients_of_the_target() {
     assert_eq!(call_node(target, "DBSIZE"), ":150");
 }
 
-/// Regression test: the value counted twice, because its input buffer did too.
+/// Starts a `NOEVICT` import, and sends a `SET` of `len` bytes without its final line end.
+fn send_incomplete_value(source: &Server, target: &Server, len: usize) -> Client {
+    let mut link = target.client();
+    run(&mut link, &format!("{} NOEVICT", establish(source, 0, SLOT)));
+    let command = format!("*3\r\n$3\r\nSET\r\n$6\r\n{{b}}key\r\n${len}\r\n{}", "v".repeat(len));
+    // A target that refuses the import closes the connection.
+    _ = link.send_raw(command.as_bytes());
+    link
+}
+
+/// Regression test: the value counted twice, because its input buffer did too. The first value
+/// takes the buffer with it. The second doubles the buffer before it ends, and is copied.
 #[test]
 fn noevict_import_accepts_a_large_value_that_fits() {
+    for len in [7_000_000, 8_300_000] {
+        let [source, target] = &start_two_nodes();
+        limit_memory(target);
+        let mut link = send_incomplete_value(source, target, len);
+        let received = || info(target, "total_net_cluster_slot_import_bytes") as usize;
+        wait_until("the target has read the value", || received() > len);
+        link.send_raw(b"\r\n").expect("the connection is open");
+        wait_until("the key has arrived", || keys_in_slot(target) == ":1");
+        assert_eq!(info(target, "evicted_keys"), 0);
+    }
+}
+
+#[test]
+fn noevict_import_refuses_a_value_that_cannot_fit_before_it_is_complete() {
     let [source, target] = &start_two_nodes();
     limit_memory(target);
-    let link = &mut target.client();
-    run(link, &format!("{} NOEVICT", establish(source, 0, SLOT)));
-    link.send(&["SET", "{b}key", &"v".repeat(7_000_000)]).expect("the target reads the value");
-    wait_until("the key has arrived", || keys_in_slot(target) == ":1");
-    assert_eq!(info(target, "evicted_keys"), 0);
+    let _link = send_incomplete_value(source, target, 30_000_000);
+    await_refusal(target);
 }
 
 #[test]

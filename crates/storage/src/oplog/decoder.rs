@@ -148,6 +148,11 @@ impl LogDecoder {
         &self.buffer[self.removed..]
     }
 
+    /// Returns the capacity of the input buffer in bytes.
+    pub fn capacity(&self) -> usize {
+        self.buffer.capacity()
+    }
+
     /// Returns the records that have been decoded and not removed.
     pub fn records(&self) -> &[Record] {
         &self.records
