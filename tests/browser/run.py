@@ -382,6 +382,8 @@ class Tests(BrowsingTests, ClusterTests, EditingTests, GroupTests):
             page.get_by_role("searchbox", name="Find keys").blur()
             page.keyboard.press("1")
             chart = page.get_by_role("img", name=re.compile("^Memory"))
+            # The plot is created one frame after its container.
+            expect(chart.locator("canvas")).to_be_visible()
             chart.focus()
             page.keyboard.press("ArrowLeft")
             expect(page.locator(".chart time:not(.hidden)").first).to_have_text(re.compile(r"\d\d:\d\d:\d\d"))
