@@ -139,6 +139,22 @@ fn rewriting_the_aof_as_commands_evicts_nothing() {
     assert_eq!(info(client, "evicted_keys"), 0);
 }
 
+/// Regression test: each long string that the conversion had freed was subtracted from the usage.
+#[test]
+fn rewriting_the_aof_as_commands_keeps_the_data_counted() {
+    let server = start("2", "allkeys-lru", &["--aof-use-rdb-preamble", "no"]);
+    let client = &mut server.client();
+    for key in key_names("key:", 30) {
+        call(client, &format!("SETRANGE {key} {} x", 2 * MB - 1));
+    }
+    assert!(!call(client, "BGREWRITEAOF").starts_with('-'));
+    wait_until("the rewrite ends", || {
+        let counted = counted_memory(client);
+        assert!(counted > 50 * MB, "only {counted} bytes count towards maxmemory");
+        info(client, "aof_rewrite_in_progress") == 0
+    });
+}
+
 /// Creates a set of 21,000 members and about 7 MB. Commands that process all of it are offloaded.
 fn add_large_set(client: &mut Client, key: &str) {
     let members = key_names(&"m".repeat(300), 21_000);

@@ -94,14 +94,30 @@ pub(super) fn check_replicas(deployment: &Deployment<'_>) {
 pub(super) fn backup_checkpoint(deployment: &Deployment<'_>) -> (Data, u64) {
     let primaries: Vec<_> =
         deployment.primaries().iter().map(|at| &deployment.servers[*at]).collect();
-    (backup::data(&primaries), backup::checkpoint(&primaries))
+    // A server near its limit can trim a feed or evict a key without a write from a client.
+    eventually(|| {
+        let (data, time_ms) = (backup::data(&primaries), backup::checkpoint(&primaries));
+        let changed = changed_keys(&data, &backup::data(&primaries));
+        if changed.is_empty() {
+            return Ok((data, time_ms));
+        }
+        println!("  these keys changed during the checkpoint: {changed:?}");
+        Err("the data keeps changing".to_owned())
+    })
+}
+
+fn changed_keys<K: Ord + Clone, V: PartialEq>(
+    before: &BTreeMap<K, V>,
+    after: &BTreeMap<K, V>,
+) -> BTreeSet<K> {
+    let keys = before.keys().chain(after.keys());
+    keys.filter(|key| before.get(*key) != after.get(*key)).cloned().collect()
 }
 
 pub(super) fn restore_backup(deployment: &Deployment<'_>, (before, time_ms): (Data, u64)) {
     let storage = deployment.backup.as_ref().expect("the plan has a backup");
     let after = storage.restore(&format!("--at {time_ms}"));
-    let keys = before.keys().chain(after.keys());
-    let changed: BTreeSet<_> = keys.filter(|key| before.get(*key) != after.get(*key)).collect();
+    let changed = changed_keys(&before, &after);
     assert!(changed.is_empty(), "a restore changed these keys: {changed:?}");
 }
 
@@ -131,8 +147,7 @@ pub(super) fn restart_from_files(plan: &Plan, deployment: &mut Deployment<'_>, r
         }
         deployment.start_again(node);
         let after = digests(&deployment.servers[node]);
-        let keys = before.keys().chain(after.keys());
-        let changed: BTreeSet<_> = keys.filter(|key| before.get(*key) != after.get(*key)).collect();
+        let changed = changed_keys(&before, &after);
         assert!(changed.is_empty(), "a restart changed these keys: {changed:?}");
     }
 }

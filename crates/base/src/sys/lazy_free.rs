@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, OnceLock};
 
+use super::temporary::{ThreadRole, role};
+
 /// Buffers of at least this size are freed in the background, because unmapping them takes longer
 /// than a command.
 pub const LARGE_BYTES: usize = 1 << 20;
@@ -20,8 +22,11 @@ pub fn free_buffer(bytes: Vec<u8>) {
 }
 
 /// Drops a value on the lazy-free thread, or immediately if the thread has not been started.
+///
+/// A scratch thread drops it immediately too. Its memory does not count towards `maxmemory`, but a
+/// free on another thread would be subtracted from the memory that does.
 pub fn free_in_background(value: impl Any + Send) {
-    if let Some(thread) = THREAD.get() {
+    if let Some(thread) = THREAD.get().filter(|_| role() != ThreadRole::Scratch) {
         thread.free(value, 0, false);
     }
 }
