@@ -364,8 +364,11 @@ fn only_a_cache_gives_way_to_moved_slots() {
             }
         }
         let evicted_before = stat(&mut nodes[0].client(), 1, "evicted_keys");
+        let sizes = nodes.each_ref().map(|node| call_node(node, "DBSIZE"));
         succeed(&format!("remove-node {a} {b}"));
-        assert_eq!(call_node(&nodes[0], "DBSIZE"), ":200");
+        let evicted = stat(&mut nodes[0].client(), 0, "evicted_keys");
+        let size = call_node(&nodes[0], "DBSIZE");
+        assert_eq!(size, ":200", "the nodes had {sizes:?} keys, and {evicted} were evicted");
         assert!(stat(&mut nodes[0].client(), 1, "evicted_keys") > evicted_before + 200);
     }
 }
