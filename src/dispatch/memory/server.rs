@@ -278,16 +278,19 @@ impl Executor {
 
     /// Returns `true` if the memory in use is within `max`, not counting caches. Otherwise, the
     /// `NOEVICT` imports fail, unless memory can still be freed.
-    pub fn has_room_for_import(&mut self, max: u64) -> bool {
+    ///
+    /// The caches must give way too, unless their writers fill them again: that is, unless they have
+    /// grown beyond `last_cache_bytes`, which this call updates.
+    pub fn has_room_for_import(&mut self, max: u64, last_cache_bytes: &mut u64) -> bool {
         self.publish_memory();
         if let Some(has_room) = self.demote_for_import() {
             return has_room;
         }
         let cache_bytes: u64 = self.caches().iter().map(|db| self.store().totals.memory(*db)).sum();
-        let maxmemory = self.server.config.maxmemory.get();
+        let has_grown = cache_bytes > std::mem::replace(last_cache_bytes, cache_bytes);
+        let total_max = if has_grown { self.server.config.maxmemory.get() } else { max };
         let mut release = |bytes, evicts| self.run_cycle(None, Limit::hard(bytes, evicts)).0.used;
-        // The writers of a cache fill it again at once, so it may never get down to `max`.
         release(max + cache_bytes, Evicts::Nothing) <= max + cache_bytes
-            && (cache_bytes == 0 || release(max, Evicts::Caches) <= maxmemory)
+            && (cache_bytes == 0 || release(max, Evicts::Caches) <= total_max)
     }
 }

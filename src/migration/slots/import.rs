@@ -236,17 +236,20 @@ pub(super) fn must_wait_for_pause(server: &Server) -> bool {
 }
 
 /// Checks that a `NOEVICT` import may use another `bytes` of memory. Blocks while the answer
-/// depends on memory that is being freed.
+/// depends on memory that is being freed. See [`Executor::has_room_for_import`] for
+/// `last_cache_bytes`.
 fn check_room(
     executor: &mut Executor,
     job: &SlotMigration,
     bytes: u64,
+    last_cache_bytes: &mut u64,
 ) -> Result<Result<(), ImportError>, Stop> {
     let maxmemory = executor.server.config.maxmemory.get();
     let has_room = !job.forbids_eviction || maxmemory == 0 || {
         // The accounting misses a batch until its next correction: another thread has allocated it.
         executor.server.memory.accounting.correct_if_older(RECHECK_MS);
-        executor.has_room_for_import(import_memory_max(maxmemory).saturating_sub(bytes))
+        let max = import_memory_max(maxmemory).saturating_sub(bytes);
+        executor.has_room_for_import(max, last_cache_bytes)
     };
     let has_room = has_room && (!job.forbids_eviction || executor.has_quota_for_import());
     match job.lacks_memory.load(Ordering::Relaxed) {
@@ -360,6 +363,8 @@ impl Import {
                 self.check_size(decoder.bytes().len()).await?;
             }
             if self.catch_up.is_some() && self.has_caught_up(received_len)? {
+                // A cache may need many time slices to give way, and writes must not wait for that.
+                self.check_size(0).await?;
                 self.catch_up = None;
                 self.job.set_state(MigrationState::WaitingForPaused);
                 write_half.write_all(&syncslots_command("REQUEST-PAUSE")).await?;
@@ -369,6 +374,8 @@ impl Import {
 
     /// Sets the bytes of input that do not count towards `maxmemory`.
     fn exempt_input(&self, bytes: usize) {
+        // A correction ignores a smaller allocation, so its exemption would hide as much data.
+        let bytes = if bytes >= LARGE_BYTES { bytes } else { 0 };
         let is_large_change = bytes.abs_diff(self.input_memory.get()) >= LARGE_BYTES;
         self.input_memory.set(bytes);
         // The accounting sees the exemption at once, but the allocation only in a correction.
@@ -510,9 +517,6 @@ impl Import {
 
     /// Applies a batch of commands.
     async fn replay(&mut self, commands: ReplayBatch) -> Result<(), ImportError> {
-        if self.job.forbids_eviction && commands.bytes().len() >= LARGE_BYTES {
-            self.server.memory.accounting.correct();
-        }
         let (commands, mut next) = (Arc::new(commands), 0);
         while next < commands.len() {
             let (end, task) = self.replay_from(Arc::clone(&commands), next).await?;
@@ -549,7 +553,8 @@ impl Import {
                 return Err(Stop::Retry);
             }
             // The backlog would keep its copy of the batch even after the import has failed.
-            if let Err(error) = check_room(executor, &job, bytes)? {
+            // Caches need only keep the total within `maxmemory` here: `check_size` follows.
+            if let Err(error) = check_room(executor, &job, bytes, &mut 0)? {
                 return Ok(Err(error));
             }
             if executor.check_oom()
@@ -674,8 +679,10 @@ impl Import {
             return Ok(());
         }
         self.server.memory.accounting.correct();
-        let (job, bytes) = (self.job.clone(), pending as u64);
-        let checked = on_worker(&self.server, move |executor| check_room(executor, &job, bytes));
+        let (job, bytes, mut last_cache_bytes) = (self.job.clone(), pending as u64, u64::MAX);
+        let checked = on_worker(&self.server, move |executor| {
+            check_room(executor, &job, bytes, &mut last_cache_bytes)
+        });
         checked.await.ok_or(ImportError::ShuttingDown)?
     }
 

@@ -93,7 +93,7 @@ pub(super) fn set_maxmemory(client: &mut Client, free: u64) -> u64 {
     max
 }
 
-pub(super) fn counted_memory(client: &mut Client) -> u64 {
+pub(crate) fn counted_memory(client: &mut Client) -> u64 {
     let Reply::Bulk(page) = client.call(&["INFO", "memory"]) else {
         panic!("expected a bulk string")
     };

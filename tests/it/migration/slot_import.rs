@@ -3,6 +3,8 @@
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::cluster::nodes::{call_node, form_cluster, node_text, wait_for_cluster};
+use crate::memory::database_limits::set_limits;
+use crate::memory::eviction::counted_memory;
 use crate::migration::slots::{
     OPTIONS, SLOT, await_state, info, keys_in_slot, last_migration, migrate, ok, replica_of, run,
     start_two_nodes,
@@ -220,6 +222,22 @@ fn noevict_import_yields_its_memory_to_the_clients_of_the_target() {
     }
     await_refusal(target);
     assert_eq!(call_node(target, "DBSIZE"), ":150");
+}
+
+/// Regression test: the import ended just below `maxmemory`, so the next allocation evicted keys of
+/// other databases. With small keys, making room takes many time slices.
+#[test]
+fn noevict_import_waits_until_a_cache_has_made_room() {
+    let [source, target] = &start_two_nodes();
+    set_limits(&mut target.client(), "0 evict all");
+    ok(target, "DEBUG POPULATE 200000 {a}");
+    let limit = counted_memory(&mut target.client()) + 100_000;
+    ok(target, &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-random"));
+    let id = node_text(target, "CLUSTER MYID");
+    ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id} NOEVICT"));
+    await_state(target, "success");
+    let used = counted_memory(&mut target.client());
+    assert!(used < limit / 100 * 96, "{used} of {limit} bytes are in use");
 }
 
 /// Starts a `NOEVICT` import, and sends a `SET` of `len` bytes without its final line end.
