@@ -91,7 +91,7 @@ pub(super) fn check_replicas(deployment: &Deployment<'_>) {
 }
 
 /// Returns the current data, and a time at which the continuous backup must restore it.
-pub(super) fn backup_checkpoint(deployment: &Deployment<'_>) -> (Data, u64) {
+pub(super) fn backup_checkpoint(plan: &Plan, deployment: &Deployment<'_>) -> (Data, u64) {
     let primaries: Vec<_> =
         deployment.primaries().iter().map(|at| &deployment.servers[*at]).collect();
     // A server near its limit can trim a feed or evict a key without a write from a client.
@@ -101,6 +101,7 @@ pub(super) fn backup_checkpoint(deployment: &Deployment<'_>) -> (Data, u64) {
         if changed.is_empty() {
             return Ok((data, time_ms));
         }
+        assert!(plan.limits_memory(), "these keys changed without a write: {changed:?}");
         println!("  these keys changed during the checkpoint: {changed:?}");
         Err("the data keeps changing".to_owned())
     })

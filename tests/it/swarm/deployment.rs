@@ -146,7 +146,8 @@ impl Router {
             {
                 Some(reply) if !matches!(reply, Reply::Error(_)) => Ok(reply),
                 reply => {
-                    Err(format!("{:?} failed: {:?}", commands[0], reply.map(|it| it.to_string())))
+                    let command = format!("{:?}", commands[0]);
+                    Err(format!("{command:.200} failed: {:?}", reply.map(|it| it.to_string())))
                 }
             }
         })
@@ -426,14 +427,26 @@ pub(super) fn counted_memory(port: u16) -> u64 {
     bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict"))
 }
 
-/// Like [`counted_memory`], once the buffers of an idle server have stopped changing. The two figures
-/// disagree while background work allocates or frees one.
+/// Like [`counted_memory`], once the buffers of an idle server have stopped changing.
+///
+/// The buffer of a backup is exempt at once, but `INFO` sees its allocation up to 100 ms later, so
+/// the difference is too low by its size meanwhile. The readings span that time, without a backup.
 pub(super) fn settled_memory(port: u16) -> u64 {
     eventually(|| {
-        let readings = [(); 4].map(|()| {
-            std::thread::sleep(Duration::from_millis(20));
-            counted_memory(port)
-        });
+        let mut readings = Vec::new();
+        for _ in 0..6 {
+            let page = text(&call_once(port, "INFO memory").ok_or("the server is down")?);
+            let bytes = |name: &str| {
+                let value = page.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(':'));
+                value.and_then(|it| it.parse::<u64>().ok()).ok_or(format!("INFO lacks {name}"))
+            };
+            if bytes("mem_temporary_backups")? >= HEADROOM_BYTES / 10 {
+                return Err(format!("a backup of port {port} does not end"));
+            }
+            readings
+                .push(bytes("used_memory")?.saturating_sub(bytes("mem_not_counted_for_evict")?));
+            std::thread::sleep(Duration::from_millis(25));
+        }
         match readings.iter().all(|it| it.abs_diff(readings[0]) < HEADROOM_BYTES / 10) {
             true => Ok(readings[0]),
             false => Err(format!("the memory of port {port} is changing: {readings:?}")),

@@ -85,7 +85,7 @@ fn run_seed(seed: u64) {
         let lost_after = operator.recover(&mut deployment);
         checks::after_phase(&plan, &mut deployment, &mut history, &mut archive, lost_after);
         if plan.has(Feature::Backup) && phase == seed as usize % PHASES {
-            checkpoint = Some(checks::backup_checkpoint(&deployment));
+            checkpoint = Some(checks::backup_checkpoint(&plan, &deployment));
         }
         operator.mark_checked();
         phase += 1;
