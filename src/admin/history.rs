@@ -11,7 +11,6 @@ use tsubame_storage::stats::CoarseHistogram;
 
 use crate::server::Server;
 use crate::server::replication::ReplicaState;
-use crate::session::ClientFlags;
 
 /// The interval in seconds and the number of samples for each resolution: 15 minutes, 2 hours and 1
 /// day. Together they take at most 0.5 MB.
@@ -131,8 +130,7 @@ impl Totals {
 
 /// Returns the current values of the fields from `memory` to `lag`.
 fn gauges(server: &Server) -> [f32; 6] {
-    let clients = server.clients.list();
-    let count = |flag| clients.iter().filter(|info| info.flags().intersects(flag)).count();
+    let clients = server.clients.summary();
     let now = server.clock.raw();
     let stall = server.workers.stats.iter().filter_map(|worker| match worker.busy_since.get() {
         0 => None,
@@ -143,8 +141,8 @@ fn gauges(server: &Server) -> [f32; 6] {
     [
         server.memory.accounting.used() as f32,
         os::resident_bytes() as f32,
-        clients.len().saturating_sub(count(ClientFlags::REPLICA)) as f32,
-        count(ClientFlags::BLOCKED) as f32,
+        clients.connected as f32,
+        clients.blocked as f32,
         (stall.max().unwrap_or(0) / 1_000_000) as f32,
         replicas.map(|replica| end.saturating_sub(replica.acked())).max().unwrap_or(0) as f32,
     ]

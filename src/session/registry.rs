@@ -6,8 +6,24 @@ use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use super::info::ClientInfo;
+use super::info::{ClientFlags, ClientInfo};
 use super::port_memory::PortMemory;
+
+/// The numbers of clients by state, and their largest buffers.
+#[derive(Debug, Default)]
+pub struct ClientSummary {
+    /// All clients except replicas.
+    pub connected: usize,
+    /// Includes those whose command is postponed.
+    pub blocked: usize,
+    pub with_deadline: usize,
+    pub tracking: usize,
+    pub subscribed: usize,
+    pub watching: usize,
+    pub watched_keys: u64,
+    pub input_bytes_max: u64,
+    pub output_bytes_max: u64,
+}
 
 /// All clients in ID order, which is the order in which they connected.
 #[derive(Debug, Default)]
@@ -137,6 +153,27 @@ impl ClientRegistry {
 
     pub fn get(&self, id: u64) -> Option<Arc<ClientInfo>> {
         self.clients.lock().get(&id).cloned()
+    }
+
+    /// Visits each client once. Shared counters would cost every request that changes a state.
+    pub fn summary(&self) -> ClientSummary {
+        let (mut sum, load) =
+            (ClientSummary::default(), |it: &AtomicU64| it.load(Ordering::Relaxed));
+        for info in self.clients.lock().values() {
+            let (flags, watched) = (info.flags(), info.watched.load(Ordering::Relaxed));
+            let count = |flag| usize::from(flags.intersects(flag));
+            sum.connected += 1 - count(ClientFlags::REPLICA);
+            sum.blocked += count(ClientFlags::BLOCKED | ClientFlags::POSTPONED);
+            sum.with_deadline += count(ClientFlags::HAS_DEADLINE);
+            sum.tracking += count(ClientFlags::TRACKING);
+            sum.subscribed += count(ClientFlags::PUBSUB);
+            sum.watching += usize::from(watched > 0);
+            sum.watched_keys += u64::from(watched);
+            let input_bytes = load(&info.query_bytes) + load(&info.query_free);
+            sum.input_bytes_max = sum.input_bytes_max.max(input_bytes);
+            sum.output_bytes_max = sum.output_bytes_max.max(load(&info.output_bytes));
+        }
+        sum
     }
 
     /// Returns a snapshot of all clients.

@@ -181,12 +181,7 @@ impl EventLoop {
     /// of the largest backlogs.
     fn close_if_stalled(&mut self, token: usize) {
         let (server, conn) = (self.executor.server.clone(), &mut self.conns[token]);
-        let is_large = |bytes: usize| {
-            let backlogs = server.clients.list().into_iter();
-            backlogs
-                .map(|it| it.output_bytes.load(Ordering::Relaxed))
-                .all(|it| it / 2 <= bytes as u64)
-        };
+        let is_large = |bytes: usize| server.clients.summary().output_bytes_max / 2 <= bytes as u64;
         if conn.is_stalled(self.executor.now_ms)
             && server.is_over_reply_budget()
             && is_large(conn.pending_bytes())

@@ -16,7 +16,6 @@ use crate::persistence::Persistence;
 use crate::persistence::save::unsaved_changes;
 use crate::server::replication::{LinkState, Primary, ReplId};
 use crate::server::{PauseKind, RejectReason};
-use crate::session::ClientFlags;
 
 static OS: LazyLock<String> = LazyLock::new(|| {
     let uname = rustix::system::uname();
@@ -94,31 +93,23 @@ pub(super) fn server(out: &mut InfoWriter<'_>) {
 
 pub(super) fn clients(out: &mut InfoWriter<'_>) {
     let server = out.server;
-    let clients = server.clients.list();
-    let count = |flag| clients.iter().filter(|info| info.flags().intersects(flag)).count();
-    let watched: u32 = clients.iter().map(|info| info.watched.load(Relaxed)).sum();
-    let max_of = |metric: fn(&crate::session::ClientInfo) -> u64| {
-        clients.iter().map(|info| metric(info)).max().unwrap_or(0)
-    };
+    let clients = server.clients.summary();
     out.section("Clients");
-    out.field("connected_clients", clients.len() - count(ClientFlags::REPLICA));
+    out.field("connected_clients", clients.connected);
     // Valkey and Redis count one inbound and one outbound link per other node.
     let links = server.sharding().map_or(0, |cluster| {
         cluster.with(|cluster, _| 2 * cluster.nodes().count().saturating_sub(1))
     });
     out.field("cluster_connections", links);
     out.field("maxclients", server.config.maxclients.get());
-    let input = max_of(|info| info.query_bytes.load(Relaxed) + info.query_free.load(Relaxed));
-    out.field("client_recent_max_input_buffer", input);
-    out.field("client_recent_max_output_buffer", max_of(|info| info.output_bytes.load(Relaxed)));
-    let waiting = ClientFlags::BLOCKED | ClientFlags::POSTPONED;
-    out.field("blocked_clients", count(waiting));
-    out.field("tracking_clients", count(ClientFlags::TRACKING));
-    out.field("pubsub_clients", count(ClientFlags::PUBSUB));
-    let watching = clients.iter().filter(|info| info.watched.load(Relaxed) > 0).count();
-    out.field("watching_clients", watching);
-    out.field("clients_in_timeout_table", count(ClientFlags::HAS_DEADLINE));
-    out.field("total_watched_keys", watched);
+    out.field("client_recent_max_input_buffer", clients.input_bytes_max);
+    out.field("client_recent_max_output_buffer", clients.output_bytes_max);
+    out.field("blocked_clients", clients.blocked);
+    out.field("tracking_clients", clients.tracking);
+    out.field("pubsub_clients", clients.subscribed);
+    out.field("watching_clients", clients.watching);
+    out.field("clients_in_timeout_table", clients.with_deadline);
+    out.field("total_watched_keys", clients.watched_keys);
     out.field("total_blocking_keys", out.blocking_keys.total);
     out.field("total_blocking_keys_on_nokey", out.blocking_keys.on_nokey);
     let by_client = server.pause.client_pause_until(out.now_ms);
