@@ -809,9 +809,15 @@ fn instructions_counted_by_valgrind_do_not_grow_with_the_waiting_clients() {
             }
         }
     }
+    // This client needs most shards, as do 2,000 workers that each have their own destination.
+    let keys = String::from_iter((0..2000).map(|n| format!(" wide:{n}")));
+    let (mut client, request) = (server.server.client(), format!("BLPOP wide:many{keys} 0\r\n"));
+    client.send_raw(request.as_bytes()).expect("the server accepts requests");
+    clients.push(client);
     support::commands::wait_for_blocked(&mut server.client, &clients.len().to_string());
     let mset = format!("MSET{}", " watched:@ 1".repeat(50));
     let growing = [
+        "LPOP wide:@",
         "EVAL redis.call('LPOP','queue:@') 0",
         "EVAL for\ti=1,1500\tdo\tredis.call('LPOP',KEYS[1])end 1 source:@",
         &mset,

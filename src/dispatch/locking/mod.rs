@@ -199,7 +199,7 @@ impl Executor {
 
     /// Latches all shards of `set` or none, and takes the global barrier after repeated failures.
     /// Also latches the shards that blocked clients need, if `serves_waiters` is set or a client is
-    /// blocked on one of the current keys.
+    /// blocked on one of the current keys. If they need most shards, takes the barrier instead.
     pub(super) fn latch(&mut self, set: &ShardSet, serves_waiters: bool) -> Result<(), Stop> {
         if !self.is_in_batch() {
             return Err(Stop::Wait(WaitReason::Latch));
@@ -221,6 +221,11 @@ impl Executor {
                     });
                     if all.is_subset_of(wanted) {
                         return Ok(());
+                    }
+                    // The barrier costs less, and these latches would stop the other workers too.
+                    if all.count() > shards.count() / 2 {
+                        self.release();
+                        break;
                     }
                     extended = Some(all);
                 }

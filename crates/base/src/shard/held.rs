@@ -61,6 +61,11 @@ impl ShardSet {
         let shards = |index: usize| bits(self.words[index]).map(move |bit| index * 64 + bit);
         bits(self.used_words).flat_map(shards)
     }
+
+    /// Returns the number of shards in the set.
+    pub fn count(&self) -> usize {
+        bits(self.used_words).map(|index| self.words[index].count_ones() as usize).sum()
+    }
 }
 
 /// Returns the positions of the set bits in ascending order.
