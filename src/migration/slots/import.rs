@@ -125,6 +125,7 @@ pub(super) async fn run(
         granted_at: None,
         map_version: 0,
         catch_up: None,
+        cache_bytes: u64::MAX,
         input_memory: TemporaryMemory::default(),
         term: None,
         handover: None,
@@ -236,8 +237,8 @@ pub(super) fn must_wait_for_pause(server: &Server) -> bool {
 }
 
 /// Checks that a `NOEVICT` import may use another `bytes` of memory. Blocks while the answer
-/// depends on memory that is being freed. See [`Executor::has_room_for_import`] for
-/// `last_cache_bytes`.
+/// depends on memory that is being freed. With a `last_cache_bytes` of 0, caches need only keep the
+/// total within `maxmemory`. See [`Executor::has_room_for_import`].
 fn check_room(
     executor: &mut Executor,
     job: &SlotMigration,
@@ -273,6 +274,8 @@ struct Import {
     map_version: u64,
     /// Set after the snapshot, while this node and its replicas catch up with the changes.
     catch_up: Option<CatchUp>,
+    /// The size of the caches at the last call of [`Import::make_room`].
+    cache_bytes: u64,
     replicas: ReplicaWait,
     /// The input buffer, and the large batch that is being applied.
     input_memory: TemporaryMemory<kind::Migrations>,
@@ -362,9 +365,10 @@ impl Import {
             if decoder.bytes().len() >= LARGE_BYTES {
                 self.check_size(decoder.bytes().len()).await?;
             }
-            if self.catch_up.is_some() && self.has_caught_up(received_len)? {
-                // A cache may need many time slices to give way, and writes must not wait for that.
-                self.check_size(0).await?;
+            if self.catch_up.is_some()
+                && self.make_room().await?
+                && self.has_caught_up(received_len)?
+            {
                 self.catch_up = None;
                 self.job.set_state(MigrationState::WaitingForPaused);
                 write_half.write_all(&syncslots_command("REQUEST-PAUSE")).await?;
@@ -553,7 +557,6 @@ impl Import {
                 return Err(Stop::Retry);
             }
             // The backlog would keep its copy of the batch even after the import has failed.
-            // Caches need only keep the total within `maxmemory` here: `check_size` follows.
             if let Err(error) = check_room(executor, &job, bytes, &mut 0)? {
                 return Ok(Err(error));
             }
@@ -679,11 +682,24 @@ impl Import {
             return Ok(());
         }
         self.server.memory.accounting.correct();
-        let (job, bytes, mut last_cache_bytes) = (self.job.clone(), pending as u64, u64::MAX);
-        let checked = on_worker(&self.server, move |executor| {
-            check_room(executor, &job, bytes, &mut last_cache_bytes)
-        });
+        let (job, bytes) = (self.job.clone(), pending as u64);
+        let checked = on_worker(&self.server, move |it| check_room(it, &job, bytes, &mut 0));
         checked.await.ok_or(ImportError::ShuttingDown)?
+    }
+
+    /// Lets the caches give way to a `NOEVICT` import for one time slice. Returns `true` once they
+    /// have made enough room. That can take seconds, so it precedes the pause of the source.
+    async fn make_room(&mut self) -> Result<bool, ImportError> {
+        if !self.job.forbids_eviction {
+            return Ok(true);
+        }
+        let (job, mut cache_bytes) = (self.job.clone(), self.cache_bytes);
+        let checked = on_worker(&self.server, move |executor| {
+            Ok((check_room(executor, &job, 0, &mut cache_bytes).ok(), cache_bytes))
+        });
+        let (verdict, cache_bytes) = checked.await.ok_or(ImportError::ShuttingDown)?;
+        self.cache_bytes = cache_bytes;
+        Ok(verdict.transpose()?.is_some())
     }
 
     /// Waits until the consensus group has moved the slots or cancelled the import. The keys must

@@ -234,7 +234,15 @@ fn noevict_import_waits_until_a_cache_has_made_room() {
     let limit = counted_memory(&mut target.client()) + 100_000;
     ok(target, &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-random"));
     let id = node_text(target, "CLUSTER MYID");
-    ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id} NOEVICT"));
+    let request = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id} NOEVICT");
+    // A pause stops the eviction. The import can be cancelled while it waits.
+    ok(target, "CLIENT PAUSE 600000 WRITE");
+    ok(source, &request);
+    await_state(source, "replicating");
+    ok(source, "CLUSTER CANCELSLOTMIGRATIONS");
+    await_state(target, "failed");
+    ok(target, "CLIENT UNPAUSE");
+    ok(source, &request);
     await_state(target, "success");
     let used = counted_memory(&mut target.client());
     assert!(used < limit / 100 * 96, "{used} of {limit} bytes are in use");
