@@ -277,7 +277,13 @@ impl<'a> Deployment<'a> {
     pub(super) fn wait_until_stable(&mut self) {
         for port in self.servers.iter().map(|server| server.port) {
             if self.plan.has_bus() {
-                eventually(|| cluster_is_stable(port));
+                let start = Instant::now();
+                eventually(|| {
+                    if start.elapsed() > TEST_TIMEOUT / 4 {
+                        let_replica_catch_up(port);
+                    }
+                    cluster_is_stable(port)
+                });
             }
         }
         if self.plan.has_bus() {
@@ -452,6 +458,19 @@ pub(super) fn settled_memory(port: u16) -> u64 {
             false => Err(format!("the memory of port {port} is changing: {readings:?}")),
         }
     })
+}
+
+/// Briefly pauses the writes to the primary of a replica that is out of sync. Nothing else slows
+/// the clients down for it, and under a sanitizer it can replay more slowly than they write.
+fn let_replica_catch_up(port: u16) {
+    let state = call_once(port, "INFO cluster_info").map(|it| text(&it)).unwrap_or_default();
+    if state.contains("cluster_shard_state:out-of-sync")
+        && let Ok(primary) = info(port, "master_port").parse()
+    {
+        println!("  writes pause until port {port} is in sync");
+        call_once(primary, "CLIENT PAUSE 1000 WRITE");
+        std::thread::sleep(Duration::from_millis(500));
+    }
 }
 
 fn cluster_is_stable(port: u16) -> Result<(), String> {
