@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tsubame_base::shard::ShardSet;
-use tsubame_storage::keyspace::{Db, Keyspace, Store};
+use tsubame_storage::keyspace::{Keyspace, Store};
 
 use crate::commands::{CommandError, ManualCx};
 
@@ -27,14 +27,6 @@ impl KeyCount {
     pub(super) fn average_ttl_ms(&self, now_ms: u64) -> u64 {
         let average = self.expiry_sum_ms.checked_div(self.expires as u128).unwrap_or(0);
         u64::try_from(average).unwrap_or(u64::MAX).saturating_sub(now_ms)
-    }
-
-    /// Adds the part of the database `number` that is in one shard.
-    fn add(&mut self, ks: &Keyspace<'_>, shard: usize, (number, db): (u16, &Db)) {
-        self.keys += db.len() - ks.hidden_len(shard, number);
-        self.expires += db.expires();
-        self.expiry_sum_ms += db.expiry_sum_ms();
-        self.volatile_hashes += db.volatile_hashes();
     }
 }
 
@@ -60,21 +52,21 @@ pub(super) fn approximate_key_counts(cx: &mut ManualCx<'_>) -> Result<KeyCounts,
     let store = &server.engine.store;
     if !cx.is_nested() {
         return estimate(store, |counts, shard| {
-            cx.with_shard(shard, |ks| add_samples(counts, ks, shard))
+            cx.with_shard(shard, |ks| add_shard_counts(counts, ks, shard))
         });
     }
     cx.with_key_names(|ks| {
         estimate(store, |counts, shard| {
-            add_samples(counts, ks, shard);
+            add_shard_counts(counts, ks, shard);
             Ok(())
         })
     })?
 }
 
-/// `add_shard` is [`add_samples`] under the latch of that shard.
+/// `add_shard` is [`add_shard_counts`] under the latch of that shard.
 fn estimate(
     store: &Store,
-    mut add_shard: impl FnMut(&mut Vec<KeyCount>, usize) -> Result<(), CommandError>,
+    mut add_shard: impl FnMut(&mut KeyCounts, usize) -> Result<(), CommandError>,
 ) -> Result<KeyCounts, CommandError> {
     let (totals, has_hidden_slots) = (&store.totals, store.has_hidden_slots());
     let mut counts = KeyCounts::new();
@@ -83,7 +75,7 @@ fn estimate(
         let volatile_hashes = totals.volatile_hashes(db);
         counts.insert(db, KeyCount { keys, expires, volatile_hashes, expiry_sum_ms: 0 });
     }
-    let (mut samples, mut shards) = (Vec::new(), ShardSet::EMPTY);
+    let (mut samples, mut shards) = (KeyCounts::new(), ShardSet::EMPTY);
     let mut unsampled =
         Vec::from_iter(counts.iter().filter(|it| has_hidden_slots || it.1.expires > 0));
     unsampled.iter().for_each(|(db, _)| shards.insert_all(&totals.occupied(**db).load()));
@@ -92,8 +84,7 @@ fn estimate(
         add_shard(&mut samples, shard)?;
         let wanted = if visited < TTL_SAMPLES.1 { TTL_SAMPLES.0 } else { 1 };
         while let Some((db, count)) = unsampled.last().filter(|_| !has_hidden_slots)
-            && let Some(sample) = samples.get(usize::from(**db))
-            && sample.expires >= count.expires.min(wanted)
+            && samples.get(db).is_some_and(|it| it.expires >= count.expires.min(wanted))
         {
             unsampled.pop();
         }
@@ -102,29 +93,21 @@ fn estimate(
         }
     }
     for (db, count) in &mut counts {
-        let sample = samples.get(usize::from(*db)).copied().unwrap_or_default();
+        let sample = samples.get(db).copied().unwrap_or_default();
         let average_ms = sample.expiry_sum_ms.checked_div(sample.expires as u128).unwrap_or(0);
         count.expiry_sum_ms = average_ms * count.expires as u128;
     }
-    let samples = (0..=u16::MAX).zip(samples).filter(|(_, count)| count.keys > 0);
-    Ok(if has_hidden_slots { samples.collect() } else { counts })
-}
-
-/// Like [`add_shard_counts`], for counts that are indexed by database number.
-fn add_samples(samples: &mut Vec<KeyCount>, ks: &Keyspace<'_>, shard: usize) {
-    for (number, db) in ks.shard(shard).dbs().iter().filter(|(_, db)| !db.is_empty()) {
-        let index = usize::from(number);
-        if index >= samples.len() {
-            samples.resize(index + 1, KeyCount::default());
-        }
-        samples[index].add(ks, shard, (number, db));
-    }
+    Ok(if has_hidden_slots { samples } else { counts })
 }
 
 /// Adds one shard's key counts to `counts`.
 pub(super) fn add_shard_counts(counts: &mut KeyCounts, ks: &Keyspace<'_>, shard: usize) {
     for (number, db) in ks.shard(shard).dbs().iter().filter(|(_, db)| !db.is_empty()) {
-        counts.entry(number).or_default().add(ks, shard, (number, db));
+        let count = counts.entry(number).or_default();
+        count.keys += db.len() - ks.hidden_len(shard, number);
+        count.expires += db.expires();
+        count.expiry_sum_ms += db.expiry_sum_ms();
+        count.volatile_hashes += db.volatile_hashes();
     }
 }
 
