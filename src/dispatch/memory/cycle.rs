@@ -7,7 +7,8 @@ use super::eviction::Sampler;
 use crate::dispatch::executor::Executor;
 use crate::dispatch::task::TASK_SLICE_US;
 use crate::memory_policy::{
-    self as policy, Limit, MemoryPressure, Progress, RECHECK_MS, Relief, Shortfall, Step, Usage,
+    self as policy, Evicts, Limit, MemoryPressure, Progress, RECHECK_MS, Relief, Shortfall, Step,
+    Usage,
 };
 use crate::server::{LimitState, Server};
 
@@ -163,6 +164,8 @@ impl Executor {
                 && !is_cache
                 && (cycle.db.is_none() && !cycle.usage.is_importing
                     || server.slot_migrations.record_memory_shortage())
+            // The import has just ended, so `maxmemory` applies again.
+            || cycle.limit.evicts == Evicts::Caches && !is_cache
     }
 
     pub(super) fn pressure_after(

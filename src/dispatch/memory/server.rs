@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
 use tsubame_base::sys::{CapacityCheck, monotonic_ms, retained_bytes, temporary};
+use tsubame_cluster::import_limit::import_memory_max;
 use tsubame_storage::keyspace::{KeyId, Overflow, Promotion};
 
 use crate::dispatch::BackgroundWriter;
@@ -179,7 +180,8 @@ impl Executor {
         if !ignores && self.may_write(BackgroundWriter::Eviction) {
             let soft = if store.is_tiered() { max } else { store.compaction.memory_limit() };
             let evicts = if self.may_evict() { Evicts::Any } else { Evicts::Nothing };
-            return self.enforce_for_server(Limit { soft: soft.min(max), hard: Some(max), evicts });
+            let limit = Limit { soft: soft.min(max), hard: Some(max), evicts };
+            return self.enforce_for_server(self.limit_for_caches(max).unwrap_or(limit));
         } else if store.is_tiered() {
             // Demotion changes no data, so it also runs on a replica, during a pause and while loading.
             self.enforce_for_server(Limit::soft(max));
@@ -278,19 +280,41 @@ impl Executor {
 
     /// Returns `true` if the memory in use is within `max`, not counting caches. Otherwise, the
     /// `NOEVICT` imports fail, unless memory can still be freed.
-    ///
-    /// The caches must give way too, unless their writers fill them again: that is, unless they have
-    /// grown beyond `last_cache_bytes`, which this call updates.
-    pub fn has_room_for_import(&mut self, max: u64, last_cache_bytes: &mut u64) -> bool {
+    pub fn has_room_for_import(&mut self, max: u64) -> bool {
         self.publish_memory();
         if let Some(has_room) = self.demote_for_import() {
             return has_room;
         }
-        let cache_bytes: u64 = self.caches().iter().map(|db| self.store().totals.memory(*db)).sum();
-        let has_grown = cache_bytes > std::mem::replace(last_cache_bytes, cache_bytes);
-        let total_max = if has_grown { self.server.config.maxmemory.get() } else { max };
+        let (cache_bytes, maxmemory) = (self.cache_bytes(), self.server.config.maxmemory.get());
         let mut release = |bytes, evicts| self.run_cycle(None, Limit::hard(bytes, evicts)).0.used;
         release(max + cache_bytes, Evicts::Nothing) <= max + cache_bytes
-            && (cache_bytes == 0 || release(max, Evicts::Caches) <= total_max)
+            && (cache_bytes == 0 || release(max, Evicts::Caches) <= maxmemory)
+    }
+
+    /// Evicts from the caches for one time slice. Returns `true` if they leave the room that must
+    /// be free after a `NOEVICT` import.
+    pub fn shrink_caches_for_import(&mut self) -> bool {
+        let limit = self.limit_for_caches(self.server.config.maxmemory.get());
+        limit.is_none_or(|limit| self.enforce(None, limit).0 == MemoryPressure::None)
+    }
+
+    /// Returns the limit that replaces `maxmemory` during a `NOEVICT` import, if the caches can
+    /// make enough room. All workers enforce it, so that writers cannot fill that room again.
+    #[inline]
+    fn limit_for_caches(&self, maxmemory: u64) -> Option<Limit> {
+        let (server, store) = (&self.server, self.store());
+        if !store.importing.has_any() || maxmemory == 0 {
+            return None;
+        }
+        let (max, cache_bytes) = (import_memory_max(maxmemory), self.cache_bytes());
+        let applies = cache_bytes > 0
+            && server.memory_above(max + cache_bytes) == 0
+            && server.slot_migrations.has_noevict_import();
+        let soft = store.compaction.memory_limit().min(max);
+        applies.then_some(Limit { soft, hard: Some(max), evicts: Evicts::Caches })
+    }
+
+    fn cache_bytes(&self) -> u64 {
+        self.caches().iter().map(|db| self.store().totals.memory(*db)).sum()
     }
 }

@@ -125,7 +125,6 @@ pub(super) async fn run(
         granted_at: None,
         map_version: 0,
         catch_up: None,
-        cache_bytes: u64::MAX,
         input_memory: TemporaryMemory::default(),
         term: None,
         handover: None,
@@ -237,20 +236,18 @@ pub(super) fn must_wait_for_pause(server: &Server) -> bool {
 }
 
 /// Checks that a `NOEVICT` import may use another `bytes` of memory. Blocks while the answer
-/// depends on memory that is being freed. With a `last_cache_bytes` of 0, caches need only keep the
-/// total within `maxmemory`. See [`Executor::has_room_for_import`].
+/// depends on memory that is being freed.
 fn check_room(
     executor: &mut Executor,
     job: &SlotMigration,
     bytes: u64,
-    last_cache_bytes: &mut u64,
 ) -> Result<Result<(), ImportError>, Stop> {
     let maxmemory = executor.server.config.maxmemory.get();
     let has_room = !job.forbids_eviction || maxmemory == 0 || {
         // The accounting misses a batch until its next correction: another thread has allocated it.
         executor.server.memory.accounting.correct_if_older(RECHECK_MS);
         let max = import_memory_max(maxmemory).saturating_sub(bytes);
-        executor.has_room_for_import(max, last_cache_bytes)
+        executor.has_room_for_import(max)
     };
     let has_room = has_room && (!job.forbids_eviction || executor.has_quota_for_import());
     match job.lacks_memory.load(Ordering::Relaxed) {
@@ -274,8 +271,6 @@ struct Import {
     map_version: u64,
     /// Set after the snapshot, while this node and its replicas catch up with the changes.
     catch_up: Option<CatchUp>,
-    /// The size of the caches at the last call of [`Import::make_room`].
-    cache_bytes: u64,
     replicas: ReplicaWait,
     /// The input buffer, and the large batch that is being applied.
     input_memory: TemporaryMemory<kind::Migrations>,
@@ -557,7 +552,7 @@ impl Import {
                 return Err(Stop::Retry);
             }
             // The backlog would keep its copy of the batch even after the import has failed.
-            if let Err(error) = check_room(executor, &job, bytes, &mut 0)? {
+            if let Err(error) = check_room(executor, &job, bytes)? {
                 return Ok(Err(error));
             }
             if executor.check_oom()
@@ -683,23 +678,23 @@ impl Import {
         }
         self.server.memory.accounting.correct();
         let (job, bytes) = (self.job.clone(), pending as u64);
-        let checked = on_worker(&self.server, move |it| check_room(it, &job, bytes, &mut 0));
+        let checked = on_worker(&self.server, move |it| check_room(it, &job, bytes));
         checked.await.ok_or(ImportError::ShuttingDown)?
     }
 
     /// Lets the caches give way to a `NOEVICT` import for one time slice. Returns `true` once they
     /// have made enough room. That can take seconds, so it precedes the pause of the source.
-    async fn make_room(&mut self) -> Result<bool, ImportError> {
+    async fn make_room(&self) -> Result<bool, ImportError> {
         if !self.job.forbids_eviction {
             return Ok(true);
         }
-        let (job, mut cache_bytes) = (self.job.clone(), self.cache_bytes);
+        let job = self.job.clone();
         let checked = on_worker(&self.server, move |executor| {
-            Ok((check_room(executor, &job, 0, &mut cache_bytes).ok(), cache_bytes))
+            // One attempt only: the connection must be served meanwhile.
+            let Ok(verdict) = check_room(executor, &job, 0) else { return Ok(Ok(false)) };
+            Ok(verdict.map(|()| executor.shrink_caches_for_import()))
         });
-        let (verdict, cache_bytes) = checked.await.ok_or(ImportError::ShuttingDown)?;
-        self.cache_bytes = cache_bytes;
-        Ok(verdict.transpose()?.is_some())
+        checked.await.ok_or(ImportError::ShuttingDown)?
     }
 
     /// Waits until the consensus group has moved the slots or cancelled the import. The keys must

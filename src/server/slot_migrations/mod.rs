@@ -355,6 +355,12 @@ impl SlotMigrations {
         !imports.is_empty()
     }
 
+    /// Returns `true` if a `NOEVICT` import is running, and has not run out of memory.
+    pub fn has_noevict_import(&self) -> bool {
+        let imports = self.active_imports();
+        imports.iter().any(|it| it.forbids_eviction && !it.lacks_memory.load(Ordering::Relaxed))
+    }
+
     /// Returns the unfinished imports of this node or its primary.
     pub fn active_imports(&self) -> Vec<Arc<SlotMigration>> {
         let is_active = |migration: &&Arc<SlotMigration>| {

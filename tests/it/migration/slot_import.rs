@@ -248,6 +248,28 @@ fn noevict_import_waits_until_a_cache_has_made_room() {
     assert!(used < limit / 100 * 96, "{used} of {limit} bytes are in use");
 }
 
+/// Regression test: a writer filled the room that the cache had made.
+#[test]
+fn noevict_import_keeps_the_writers_of_a_cache_out_of_its_room() {
+    let [source, target] = &start_two_nodes();
+    let client = &mut target.client();
+    set_limits(client, "0 evict all");
+    ok(target, "CONFIG SET string-compression no");
+    let limit = counted_memory(client) + 20_000_000;
+    ok(target, &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-random"));
+    let id = node_text(target, "CLUSTER MYID");
+    ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id} NOEVICT"));
+    await_state(source, "waiting-to-pause");
+    (0..3000)
+        .for_each(|n| assert_eq!(run(client, &format!("SETRANGE {{a}}{n} 15999 x")), ":16000"));
+    ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    await_state(target, "success");
+    let used = counted_memory(client);
+    assert!(info(target, "evicted_keys") > 0);
+    assert!(used < limit / 100 * 97, "{used} of {limit} bytes are in use");
+}
+
 /// Starts a `NOEVICT` import, and sends a `SET` of `len` bytes without its final line end.
 fn send_incomplete_value(source: &Server, target: &Server, len: usize) -> Client {
     let mut link = target.client();
