@@ -833,6 +833,10 @@ fn instructions_counted_by_valgrind_do_not_grow_with_the_waiting_clients() {
         })
     });
     assert_eq!(Vec::from_iter(growing), [""; 0]);
+    // With an undeclared key, the script restarts under the barrier.
+    let mut count = |size| server.instructions(&format!("EVAL redis.call('LPOP','wide:{size}') 0"));
+    let [few, many] = ["few", "many"].map(|size| (0..3).map(|_| count(size)).min().expect("some"));
+    assert!(many < 4 * few, "{few} and {many} instructions");
 }
 
 /// Each command is compared with another one that has to do the same work.

@@ -11,7 +11,7 @@ use std::mem::take;
 
 use tsubame_base::shard::{EXECUTORS_PER_WORKER, KeyspaceAccess, ShardSet, WakeSet};
 use tsubame_base::sys::fault_injection;
-use tsubame_storage::keyspace::{KeyHint, ShardData};
+use tsubame_storage::keyspace::{KeyId, ShardData};
 
 use super::blocking;
 use super::executor::Executor;
@@ -222,8 +222,7 @@ impl Executor {
                     if all.is_subset_of(wanted) {
                         return Ok(());
                     }
-                    // The barrier costs less, and these latches would stop the other workers too.
-                    if all.count() > shards.count() / 2 {
+                    if self.is_most_shards(&all) {
                         self.release();
                         break;
                     }
@@ -377,11 +376,28 @@ impl Executor {
 
     /// Returns `true` if a client is blocked on one of the current keys of short work in `set`.
     fn has_waiters_in(&self, set: &ShardSet) -> bool {
-        let has_waiters = |key: &KeyHint| {
+        let has_waiters = |key: KeyId| {
             set.contains(self.store().shards.of_slot(key.slot))
                 && self.shard(key.slot).waiters.has_waiters(key.hash)
         };
-        !self.transaction.is_long() && self.keys.iter().any(has_waiters)
+        !self.transaction.is_long() && self.all_keys().any(has_waiters)
+    }
+
+    /// Returns `true` if the barrier costs less than these latches, which would stop the other
+    /// workers too.
+    fn is_most_shards(&self, set: &ShardSet) -> bool {
+        set.count() > self.store().shards.count() / 2
+    }
+
+    /// Returns `true` if [`Executor::latch`] would take the barrier for the clients that are
+    /// blocked on a latched key.
+    pub(super) fn waiters_need_barrier(&self, key: KeyId) -> bool {
+        let waiters = &self.shard(key.slot).waiters;
+        waiters.has_waiters(key.hash) && {
+            let mut set = ShardSet::EMPTY;
+            waiters.extend_lock_set(&mut set);
+            self.is_most_shards(&set)
+        }
     }
 
     /// Latches the shard of `slot` and updates its client metadata, such as waiters and watches.

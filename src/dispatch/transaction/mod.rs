@@ -392,6 +392,15 @@ impl Call<'_> {
             }));
         let mut ks = executor.keyspace(0);
         is_added &= keys.iter().fold(true, |all, key| ks.add_for_access(*key) & all);
+        if is_added && adds_waiters && !is_long {
+            if executor.held.holds_all() {
+                // As for a declared key, only a key lock can keep the commit from serving them.
+                adds_waiters = executor.store().lock_table.has_owners();
+            } else if executor.can_restart() {
+                // A restart costs less than visiting that many clients.
+                is_added = !keys.iter().any(|key| executor.waiters_need_barrier(*key));
+            }
+        }
         if !is_added || adds_waiters && !blocking::add_blocked_client_keys(executor, &keys) {
             return Err(Stop::Conflict);
         }

@@ -471,8 +471,16 @@ impl<'a> Workload<'a> {
         let (queue, done) = (self.plan.key(group, "queue"), self.plan.key(group, "done"));
         if self.rng.random_bool(0.45) {
             let id = new_id();
-            let replies = self.send(group, &[command!["LPUSH", queue, id]]);
+            let push = match self.plan.is_cluster() || self.rng.random() {
+                true => command!["LPUSH", queue, id],
+                false => command!["EVAL", "return redis.call('LPUSH', unpack(ARGV))", 0, queue, id],
+            };
+            let replies = self.send(group, &[push]);
             self.record(id, replies.as_ref().map(|replies| &replies[0]));
+        } else if !self.plan.is_cluster() && self.rng.random_bool(0.2) {
+            // This client needs most shards, so the writers of the queues take the barrier.
+            let keys = (0..2000).map(|n| format!("never-written:{n}")).collect();
+            self.send(group, &[[command!["BLPOP"], keys, command![0.05]].concat()]);
         } else {
             self.send(group, &[command!["BLMOVE", queue, done, "RIGHT", "LEFT", 0.02]]);
         }
