@@ -45,6 +45,8 @@ pub fn pressure(
     let has_slack = match limit.evicts {
         // Nothing could take these writes back.
         Evicts::Nothing if excess > 0 => false,
+        // An import waits for this backlog, so it must shrink. It starts far above the slack.
+        Evicts::Caches => growth <= if is_behind { 0 } else { slack },
         _ if is_waiting && excess > slack => false,
         _ => growth <= slack || !is_behind && usage.used <= usable_bytes(limit.soft),
     };

@@ -197,3 +197,19 @@ proptest! {
         prop_assert_eq!(progress.is_exhausted(Step::Evict), is_exhausted && used > MAX + demoting);
     }
 }
+
+#[test]
+fn backlog_of_the_caches_shrinks_during_an_import() {
+    let (limit, usage) =
+        (Limit::hard(MAX, Evicts::Caches), Usage { used: MAX + MAX / 20, ..Usage::default() });
+    let after = |shortfall, growth| {
+        let mut progress = Progress::default();
+        progress.record(Step::EvictFromCaches, Err(shortfall));
+        pressure(limit, &usage, &progress, |_| growth)
+    };
+    assert_eq!(after(Shortfall::OutOfTime, 0), MemoryPressure::Behind);
+    assert_eq!(after(Shortfall::OutOfTime, 1), MemoryPressure::Outrun);
+    // A wait of the eviction does not stop the writers at once.
+    assert_eq!(after(Shortfall::Waiting, 1), MemoryPressure::Blocked);
+    assert_eq!(after(Shortfall::Waiting, MAX / 20), MemoryPressure::Stalled);
+}

@@ -396,7 +396,7 @@ impl Executor {
         waiters.has_waiters(key.hash) && {
             let mut set = ShardSet::EMPTY;
             waiters.extend_lock_set(&mut set);
-            self.is_most_shards(&set)
+            self.is_most_shards(&set) && set.iter().any(|shard| !self.held.contains(shard))
         }
     }
 

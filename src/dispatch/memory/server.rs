@@ -227,7 +227,8 @@ impl Executor {
             request.wait(LockTarget::Keyspace(KeyspaceAccess::Values), Arc::new(|| ()));
             state.lock_request = Some(request);
         }
-        let is_over = usage.used > max && pressure != MemoryPressure::None;
+        let is_over =
+            pressure != MemoryPressure::None && usage.used > max.max(server.config.maxmemory.get());
         server.memory.over_limit_timer.update(is_over, self.now_ms);
     }
 
@@ -295,7 +296,10 @@ impl Executor {
     /// be free after a `NOEVICT` import.
     pub fn shrink_caches_for_import(&mut self) -> bool {
         let limit = self.limit_for_caches(self.server.config.maxmemory.get());
-        limit.is_none_or(|limit| self.enforce(None, limit).0 == MemoryPressure::None)
+        limit.is_none_or(|limit| {
+            let (pressure, usage) = self.enforce(None, limit);
+            pressure == MemoryPressure::None || Some(usage.used) <= limit.hard
+        })
     }
 
     /// Returns the limit that replaces `maxmemory` during a `NOEVICT` import, if the caches can

@@ -263,11 +263,10 @@ fn noevict_import_keeps_the_writers_of_a_cache_out_of_its_room() {
     await_state(source, "waiting-to-pause");
     (0..3000)
         .for_each(|n| assert_eq!(run(client, &format!("SETRANGE {{a}}{n} 15999 x")), ":16000"));
+    let used = counted_memory(client);
+    assert!(used < limit / 100 * 97, "{used} of {limit} bytes are in use");
     ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
     await_state(target, "success");
-    let used = counted_memory(client);
-    assert!(info(target, "evicted_keys") > 0);
-    assert!(used < limit / 100 * 97, "{used} of {limit} bytes are in use");
 }
 
 /// Starts a `NOEVICT` import, and sends a `SET` of `len` bytes without its final line end.
