@@ -275,11 +275,12 @@ impl<'a> Deployment<'a> {
 
     /// Waits until no slot is moving and every replica is linked to its primary.
     pub(super) fn wait_until_stable(&mut self) {
+        let is_sanitized = std::env::var_os("ASAN_OPTIONS").is_some();
         for port in self.servers.iter().map(|server| server.port) {
             if self.plan.has_bus() {
                 let start = Instant::now();
                 eventually(|| {
-                    if start.elapsed() > TEST_TIMEOUT / 4 {
+                    if is_sanitized && start.elapsed() > TEST_TIMEOUT / 4 {
                         let_replica_catch_up(port);
                     }
                     cluster_is_stable(port)
