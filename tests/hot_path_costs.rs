@@ -528,6 +528,26 @@ fn script_does_not_copy_a_large_stream_for_a_rollback() {
     }
 }
 
+/// Callgrind cannot count this: it is so slow that every script becomes long.
+#[test]
+fn short_script_does_not_collect_the_keys_of_clients_that_need_most_shards() {
+    let stream = &mut *lock_server();
+    let port = stream.peer_addr().expect("it is connected").port();
+    let [blocked, client] = &mut [(); 2].map(|()| support::Client::connect(port).expect("open"));
+    let keys = String::from_iter((0..2000).map(|n| format!(" wide:{n}")));
+    blocked.send_raw(format!("BLPOP{keys} 0\r\n").as_bytes()).expect("it accepts requests");
+    support::commands::wait_for_blocked(client, "1");
+    let bytes = |script| {
+        let stream = &mut TcpStream::connect(("127.0.0.1", port)).expect("the server is up");
+        increase(&ALLOCATED_BYTES, || call(stream, &["EVAL", script, "0"]))
+    };
+    // A script also becomes long if it is preempted, and then so does the next one of its client.
+    let short = (0..200).map(|_| bytes("redis.call('LPOP', 'wide:0')")).find(|it| *it < 20_000);
+    let long = bytes("redis.call('LPOP', 'wide:0') for i = 1, 2e6 do end");
+    call(stream, &["LPUSH", "wide:0", "ends the wait"]);
+    assert!(short.is_some() && long > 40_000, "{short:?} and {long} bytes");
+}
+
 #[test]
 fn write_after_getrange_does_not_copy_the_string() {
     let stream = &mut *lock_server();
@@ -833,10 +853,6 @@ fn instructions_counted_by_valgrind_do_not_grow_with_the_waiting_clients() {
         })
     });
     assert_eq!(Vec::from_iter(growing), [""; 0]);
-    // With an undeclared key, the script restarts under the barrier.
-    let mut count = |size| server.instructions(&format!("EVAL redis.call('LPOP','wide:{size}') 0"));
-    let [few, many] = ["few", "many"].map(|size| (0..3).map(|_| count(size)).min().expect("some"));
-    assert!(many < 4 * few, "{few} and {many} instructions");
 }
 
 /// Each command is compared with another one that has to do the same work.
