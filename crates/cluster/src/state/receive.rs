@@ -91,7 +91,7 @@ impl Cluster {
         if self.is_managed() && !header.message_flags.intersects(MessageFlags::RPC) {
             return self.refuse_foreign_node(link, header);
         }
-        let Ok(sender) = self.identify_sender(link, header) else {
+        let Ok(sender) = self.identify_sender(link, header, body) else {
             return;
         };
         if let Some(sender) = sender {
@@ -158,10 +158,15 @@ impl Cluster {
 
     /// Returns the known node that sent a message, and associates an inbound link with it on the
     /// first one. Returns `Err` if the link is closed.
-    fn identify_sender(&mut self, link: LinkId, header: &Header) -> Result<Option<NodeKey>, ()> {
+    fn identify_sender(
+        &mut self,
+        link: LinkId,
+        header: &Header,
+        body: &Body,
+    ) -> Result<Option<NodeKey>, ()> {
         let state = self.links.get_mut(&link).ok_or(())?;
         state.supports_extensions |= header.message_flags.intersects(MessageFlags::EXTENSIONS);
-        state.sender_id = Some(header.sender);
+        let is_first = state.sender_id.replace(header.sender).is_none();
         let (bound, inbound) = (state.node, state.inbound);
         let known = bound.filter(|key| !self.node(*key).has_flag(NodeFlags::HANDSHAKE));
         if let Some(key) = known {
@@ -177,8 +182,12 @@ impl Cluster {
             return Ok(Some(key).filter(|key| self.node(*key).id == header.sender));
         }
         let sender = self.find(&header.sender).filter(|key| !self.is_myself(*key));
+        // The connection of a repeated `CLUSTER MEET` ends after one message. It must not replace
+        // the sender's link, which may have published messages in its queue.
+        let is_handshake = is_first && body.kind() == Some(MessageType::Meet);
         if let Some(sender) = sender
             && bound.is_none()
+            && !(is_handshake && self.node(sender).inbound.is_some())
         {
             self.bind_inbound(sender, link);
         }
@@ -332,9 +341,9 @@ impl Cluster {
             }
             Some(sender) => {
                 // The sender believes that we do not know it, so our outbound link to it must be
-                // dead.
+                // dead. That does not follow from a repeated handshake beside its own link.
                 let node = self.node(sender);
-                let old = self.exceeds_handshake_timeout(node);
+                let old = self.exceeds_handshake_timeout(node) && state.node.is_some();
                 if let Some(outbound) = node.link.filter(|outbound| old && *outbound != link) {
                     tracing::info!("Freeing outbound link to node {node} after a MEET from it");
                     self.close_link(outbound);

@@ -127,15 +127,8 @@ async fn join(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
         let (ip, port) = (node.peer.ip().to_string(), node.peer.port().to_string());
         // Gossip would take several seconds to introduce the node to all others.
         let is_earlier = |other: &Member| !other.is_joining || other.id < member.id;
-        for (other, peer) in cluster.reachable().filter(|(other, _)| is_earlier(other)) {
-            // A member of a group joins by itself. Another handshake would replace its link, and
-            // drop the published messages that are queued there.
-            let has_met = !cluster.group_name().is_empty()
-                && View::read(node).await?.get(other.id).is_some()
-                && View::read(peer).await?.get(member.id).is_some();
-            if !has_met {
-                peer.run("CLUSTER MEET", &[&ip, &port, &member.bus_port.to_string()]).await?;
-            }
+        for (_, other) in cluster.reachable().filter(|(other, _)| is_earlier(other)) {
+            other.run("CLUSTER MEET", &[&ip, &port, &member.bus_port.to_string()]).await?;
         }
     }
     let goal = "the nodes to know each other (check that their bus ports are reachable, and that \

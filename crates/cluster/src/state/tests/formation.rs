@@ -396,3 +396,19 @@ fn light_message_of_an_unknown_node_leaves_its_link_open() {
         assert!(!cluster.outputs.iter().any(|it| matches!(it, Output::Publish { .. })));
     });
 }
+
+#[test]
+fn repeated_meet_keeps_the_links() {
+    with_seeds(5, |sim| {
+        let mut sim = sim.form_cluster(3);
+        let links = |sim: &Simulation| {
+            let peers = sim.nodes.iter().flat_map(|node| node.cluster.nodes());
+            Vec::from_iter(peers.map(|(_, peer)| (peer.link, peer.inbound)))
+        };
+        let before = links(&sim);
+        sim.meet(0, 1);
+        sim.meet(2, 0);
+        sim.run(3000);
+        assert_eq!(links(&sim), before);
+    });
+}
