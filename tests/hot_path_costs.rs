@@ -920,7 +920,10 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
         ([&format!("CLIENT LIST ID {id}"), "CLIENT INFO"], 1.4),
         (["XINFO STREAM producers", "XINFO STREAM brief"], 1.3),
         ([&count_keys.replace('@', "0"), &count_keys.replace('@', "1")], 1.3),
-        (["MULTI; SORT numbers BY * LIMIT 0 1; EXEC", "SORT numbers BY * LIMIT 0 1"], 1.2),
+        (
+            ["MULTI; SORT numbers BY * LIMIT 0 1; SORT none; EXEC", "SORT numbers BY * LIMIT 0 1"],
+            1.2,
+        ),
     ];
     let expensive = pairs.into_iter().filter(|(pair, ratio_max)| {
         // Background work can add to a count.

@@ -260,15 +260,23 @@ fn run_commands<'a>(
         }
         let is_admin = command.flags.intersects(Flags::ADMIN);
         let settings = is_admin.then(|| admission::write_settings(call.server()));
+        let known_keys = call.executor.effects.locks.keys.len();
         offload::call_nested(call)?;
         monitor::feed(call);
         if settings.is_some_and(|before| before != admission::write_settings(call.server())) {
             // Later scripts must see the effect of a command such as `CONFIG SET` or `REPLICAOF`.
             call.executor.transaction.attempt.write_admission = None;
         }
-        // A final `SORT` may have found many keys. The commit takes less time than locking them.
-        let commits_now = commands.len() == 0 && matches!(command.spec.run, Run::Extending(_));
-        if may_share_keyspace && !commits_now {
+        // Locking the keys that a `SORT` has found takes longer than the `SORT`, so it renews the
+        // time slice. To limit the renewals, it must double the keys or be the last command.
+        let has_doubled = call.executor.effects.locks.keys.len() >= (2 * known_keys).max(1);
+        if (has_doubled || commands.len() == 0)
+            && matches!(command.spec.run, Run::Extending(_))
+            && !call.executor.transaction.is_long()
+        {
+            call.executor.transaction.time_slice.started_at = call.executor.time.last_end;
+        }
+        if may_share_keyspace {
             call.executor.yield_if_due(call.executor.time.last_end)?;
         }
     }
