@@ -10,7 +10,7 @@ const STARS_MAX: usize = 1000;
 
 /// Returns `true` if `pattern` matches all of `text`. As in Valkey, an empty text matches only the
 /// empty pattern, not `*`.
-#[inline]
+#[inline(always)]
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     // Most of many patterns differ from the text before their first special character.
     for (expected, actual) in pattern.iter().zip(text) {
@@ -38,6 +38,7 @@ struct Matcher<'a, const IGNORE_CASE: bool> {
 }
 
 impl<const IGNORE_CASE: bool> Matcher<'_, IGNORE_CASE> {
+    #[inline(never)]
     fn run(&self, text: &[u8]) -> bool {
         if text.is_empty() {
             return self.pattern.is_empty();

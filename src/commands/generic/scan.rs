@@ -344,7 +344,7 @@ fn keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let pattern = args.at(1);
     let only_slot = pattern_slot(pattern);
     let (shards, len) = match only_slot {
-        None => (cx.ks.occupied_shards(cx.ks.db), cx.ks.db_len(cx.ks.db)),
+        None => (cx.ks.occupied_shards(cx.ks.db), cx.ks.store.totals.get(cx.ks.db, false)),
         Some(slot) => {
             let (mut shards, shard) = (ShardSet::EMPTY, cx.ks.store.shards.of_slot(slot));
             shards.insert(shard);
@@ -352,22 +352,28 @@ fn keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
     };
     offload_if_expensive(len, cx.can_offload)?;
-    let len_max = cx.reply_len_max();
+    let (len_max, cutoff_ms) = (cx.reply_len_max(), cx.ks.expiry_cutoff_ms());
+    let matches_all = pattern == b"*";
     let mark = cx.reply.defer_len();
     let mut count = 0;
     for shard in shards.iter() {
-        cx.ks.forget_if_empty(shard, cx.ks.db);
+        if cx.ks.shard(shard).db(cx.ks.db).is_empty() {
+            cx.ks.forget_if_empty(shard, cx.ks.db);
+            continue;
+        }
         for table in visible_tables(&cx.ks, shard, only_slot) {
-            for entry in table.iter() {
-                let is_live = entry.expires_at_ms().is_none_or(|at| at > cx.ks.expiry_cutoff_ms());
-                if is_live && (pattern == b"*" || glob::matches(pattern, entry.key_bytes())) {
+            table.for_each(|entry| {
+                if (matches_all || glob::matches(pattern, entry.key_bytes()))
+                    && entry.expires_at_ms().is_none_or(|at| at > cutoff_ms)
+                    && cx.reply.len() <= len_max
+                {
                     cx.reply.bulk(entry.key_bytes());
                     count += 1;
-                    if cx.reply.len() > len_max {
-                        return Ok(());
-                    }
                 }
-            }
+            });
+        }
+        if cx.reply.len() > len_max {
+            return Ok(());
         }
     }
     cx.reply.end_array(mark, count);

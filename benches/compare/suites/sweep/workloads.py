@@ -399,7 +399,8 @@ UNMEASURED = {
 # The costs that a document in docs/decisions/ justifies: a pattern for the name of the measurement,
 # the document, and the lowest ratio that it explains.
 EXCEPTIONS = [
-    (r"^(KEYS|SCAN) .*(, 10 (elements|other keys)|\(script\), (120|1,000) elements)$", "breadth-costs.md", 0.2),
+    (r"^(KEYS|SCAN) .*, 10 (elements|other keys)$", "breadth-costs.md", 0.2),
+    (r"^SCAN .*\(script\), (120|1,000) elements$", "breadth-costs.md", 0.2),
     (r"^DUMP %(stream|pending)", "stream-nodes.md", 0.1),
     # Chunks are compressed with `pco`, so a read decodes a whole one, and DUMP converts all.
     (r"^DUMP %series", "data-type-costs.md", 0.03),

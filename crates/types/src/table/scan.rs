@@ -102,6 +102,37 @@ impl<P: Pointer> Table<P> {
         }
     }
 
+    /// Visits all entries. For a small table, this takes much less time than [`Table::iter`].
+    #[inline]
+    pub fn for_each(&self, mut visit: impl FnMut(&P)) {
+        let (mut remaining, mut hash) = (self.len(), 0);
+        while remaining > 0
+            && let Some(segment) = self.segment(hash)
+        {
+            let buckets = segment.shape().buckets();
+            for index in 0..buckets {
+                // SAFETY: the index is in bounds of a live segment, and `&self` excludes writers.
+                let bucket = unsafe { segment.bucket(index) };
+                if index + 1 < buckets {
+                    // SAFETY: likewise.
+                    let ahead = unsafe { segment.bucket(index + 1) };
+                    ahead.occupied().for_each(|slot| P::prefetch(ahead.pointer(slot)));
+                }
+                for slot in bucket.occupied() {
+                    remaining -= 1;
+                    // SAFETY: the pointer comes from an occupied slot of the borrowed table.
+                    let entry: Ref<'_, P> = unsafe { Ref::new(bucket.pointer(slot)) };
+                    visit(&entry);
+                }
+                if remaining == 0 {
+                    return;
+                }
+            }
+            let Some(next) = segment.end_hash(hash) else { return };
+            hash = next;
+        }
+    }
+
     /// Calls `f` with each entry, which it may modify under the rules of [`Table::find_mut`].
     pub fn for_each_mut(&mut self, mut f: impl FnMut(&mut P)) {
         let mut next = (!self.is_empty()).then_some(0);

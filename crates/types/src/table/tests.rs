@@ -163,6 +163,9 @@ fn grows_to_100k_entries_and_shrinks_back() {
     assert!((0..100_000).all(|n| find(&table, n) == Some(n)));
     assert_eq!(find(&table, 100_000), None);
     assert_eq!(table.iter().count(), 100_000);
+    let mut entries = table.iter();
+    table.for_each(|entry| assert_eq!(entry.key(), entries.next().unwrap().key()));
+    assert!(entries.next().is_none());
     for n in 0..100_000 {
         assert_eq!(remove(&mut table, n), Some(n));
         if n.is_power_of_two() || n % 9973 == 0 || n > 99_990 {
