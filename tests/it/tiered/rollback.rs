@@ -181,6 +181,8 @@ fn a_snapshot_is_complete_after_a_flush_was_rolled_back_or_committed() {
         // A large set has its own undo log, and is copied incrementally.
         run_all(client, &["EVAL 1 set | for i = 1, 2000 do redis.call('SADD', 'set', i) end"]);
         let digest = call(client, "DEBUG DIGEST");
+        // The populated keys are demoted in the background. Their writes must not be lost.
+        wait_for_info(server, "tiered_cold_keys", "2001");
         run_all(client, &["CONFIG SET rdb-key-save-delay 100000", "BGSAVE", "SELECT 0"]);
         set_faults(server, "lost-write 100");
         run_all(client, &["SET bad 1"]);
