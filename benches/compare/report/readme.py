@@ -17,11 +17,13 @@ DESCRIPTIONS = {
     "evicting SET random": "Writing incompressible strings to a full cache",
     "Cache-aside of cities as JSON strings": "A full cache of compressed JSON strings",
     "replica SET WAIT": "Confirming each write with `WAIT`",
+    "GET, depth 1": "`GET` without pipelining",
     "GET 1000 KB": "Reading 1 MB values",
     "SET 100 KB": "Writing 100 KB values",
     "BITOP 100 KB": "`BITOP` of 100 KB bitmaps",
     "BITCOUNT 1 MB": "`BITCOUNT` of a 1 MB bitmap",
     "GET and SET, Zipf, 20,000/s": "20,000 reads and writes per second",
+    "PFMERGE": "Merging HyperLogLogs with `PFMERGE`",
     "KEYS SCAN of 20": "`KEYS` and `SCAN` of a nearly empty database",
     "CLUSTER SLOTS, 30 nodes": "`CLUSTER SLOTS` with 30 nodes",
     "Resharding with redis-cli": "Resharding with `redis-cli`",
@@ -40,7 +42,7 @@ def figures(results: Results, reference: Results) -> list[str]:
     blocks = ["![Throughput, CPU time, latency and memory of Tsubame, Valkey and Redis]"
               "(docs/images/benchmarks.svg)", paragraph(summarize(results))]
     losses = largest_losses(results, reference)
-    if items := [describe(loss) for loss in losses if loss.cell in DESCRIPTIONS]:
+    if items := [describe(loss) for loss in losses]:
         blocks += ["These are the largest losses there and in the\n"
                    "[specialized suites](docs/reference/benchmarks.md#losses). Some\n"
                    "[rare commands](docs/decisions/command-costs.md) lose by more.",
@@ -69,8 +71,8 @@ def largest_losses(results: Results, reference: Results) -> list[findings.Findin
 def describe(loss: findings.Finding) -> str:
     title = loss.comparison.metric.title
     quantity = "CPU time" if title.startswith("CPU") else title.lower()
-    return (f"{DESCRIPTIONS[loss.cell]}: {ratio(loss.comparison):.1f} times the {quantity} of "
-            f"{loss.comparison.baseline_name}")
+    return (f"{DESCRIPTIONS.get(loss.cell, loss.cell)}: {ratio(loss.comparison):.1f} times the "
+            f"{quantity} of {loss.comparison.baseline_name}")
 
 
 def ratio(comparison: Comparison) -> float:
