@@ -918,6 +918,7 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
         ([restore, "DUMP list"], 3.2),
         (["ARGREP array 0 0 RE n.ne", "ARGREP array 0 0 GLOB n?ne"], 2.3),
         ([&format!("CLIENT LIST ID {id}"), "CLIENT INFO"], 1.4),
+        (["KEYS none*", "SCAN 0 MATCH none* COUNT 20000"], 0.75),
         (["XINFO STREAM producers", "XINFO STREAM brief"], 1.3),
         ([&count_keys.replace('@', "0"), &count_keys.replace('@', "1")], 1.3),
         (

@@ -156,8 +156,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the known node that sent a message, and associates an inbound link with it on the
-    /// first one. Returns `Err` if the link is closed.
+    /// Returns the known node that sent a message, and associates an inbound link with it unless
+    /// that link only repeats a handshake. Returns `Err` if the link is closed.
     fn identify_sender(
         &mut self,
         link: LinkId,
