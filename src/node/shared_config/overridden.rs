@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tsubame_acl::{DEFAULT_USER, User};
+use tsubame_acl::{DEFAULT_USER, User, Users};
 use tsubame_base::protocol::escape_arg;
 use tsubame_config::{ClusterConsistency, remedy_for_overridden, shareable_name};
 use tsubame_consensus::{Consensus, Entries, Mode, Section};
@@ -69,18 +69,11 @@ impl LocalConfig {
         }
         if shared.get(Section::Users).is_some() && !config.cluster_ignore_shared_users.get() {
             let (own, password) = (self.users.lock().clone(), config.requirepass.get());
-            let default = server.users.default_account().user();
-            let is_only_password = match password.is_empty() {
-                true => {
-                    default.is_nopass()
-                        || !own.iter().any(|it| it.name == default.name && it.is_nopass())
-                }
-                false => default.passwords().len() == 1 && default.accepts_password(&password),
-            };
-            if !is_only_password {
+            let overridden = overridden_users(&own, &password, &server.users);
+            if overridden.password {
                 found.insert("requirepass".to_owned());
             }
-            if has_other_users(&own, &server.users.all(), is_only_password) {
+            if overridden.rules {
                 found.insert(if config.aclfile.is_empty() { "user" } else { "aclfile" }.to_owned());
             }
         }
@@ -89,7 +82,9 @@ impl LocalConfig {
 
     /// Logs each difference when it appears.
     pub(super) fn log_differences(&self, server: &Server) {
-        let (found, mut logged) = (self.differences(server), self.logged.lock());
+        // Compare under the lock, so that another task's older result cannot replace this one.
+        let mut logged = self.logged.lock();
+        let found = self.differences(server);
         for name in found.difference(&logged) {
             let remedy = remedy_for_overridden(name);
             tracing::warn!("The shared configuration overrides {name} of this node. {remedy}.");
@@ -146,13 +141,58 @@ fn overridden_consistency(server: &Server) -> BTreeSet<String> {
     config.declared_names().into_iter().filter(differs).map(str::to_owned).collect()
 }
 
+/// Which parts of a node's own users differ from the shared ones.
+struct OverriddenUsers {
+    password: bool,
+    rules: bool,
+}
+
+/// `password` is the value of `requirepass`.
+fn overridden_users(own: &[Arc<User>], password: &[u8], users: &Users) -> OverriddenUsers {
+    // Read the users once, because another task can apply a new version meanwhile.
+    let shared = users.all();
+    let default = shared.iter().find(|it| is_default(it)).expect("the default user always exists");
+    let is_only_password = match password.is_empty() {
+        true => default.is_nopass() || !own.iter().any(|it| is_default(it) && it.is_nopass()),
+        false => default.passwords().len() == 1 && default.accepts_password(password),
+    };
+    let rules = has_other_users(own, &shared, is_only_password);
+    OverriddenUsers { password: !is_only_password, rules }
+}
+
 /// Files that declare no users need not list the shared ones.
 fn has_other_users(own: &[Arc<User>], shared: &[Arc<User>], compares_default: bool) -> bool {
-    let is_default = |user: &Arc<User>| user.name == DEFAULT_USER.as_bytes();
     let compared = [!own.iter().all(is_default), compares_default && own.iter().any(is_default)];
     let is_compared = |user: &&Arc<User>| compared[usize::from(is_default(user))];
     let rules = |users: &[Arc<User>]| {
         BTreeSet::from_iter(users.iter().filter(is_compared).map(|it| it.serialize()))
     };
     rules(own) != rules(shared)
+}
+
+fn is_default(user: &Arc<User>) -> bool {
+    user.name == DEFAULT_USER.as_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concurrent_change_of_the_password_is_not_reported_as_other_rules() {
+        let users = Users::new(Vec::new(), b"old");
+        let own = users.all();
+        let mut changes = 0;
+        std::thread::scope(|scope| {
+            let comparisons = scope.spawn(|| {
+                for _ in 0..20_000 {
+                    assert!(!overridden_users(&own, b"old", &users).rules);
+                }
+            });
+            while !comparisons.is_finished() {
+                changes += 1;
+                users.replace_all(Vec::new(), [b"old", b"new"][changes % 2]);
+            }
+        });
+    }
 }
