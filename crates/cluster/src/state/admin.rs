@@ -261,8 +261,11 @@ impl Cluster {
             let source = self.owner(slot);
             self.delete_slot(slot);
             self.add_slot(me, slot);
-            let handoff = source.map(|source| SlotHandoff { source, deadline, offset: None });
-            self.transfers.handoffs.extend(handoff.map(|handoff| (slot, handoff)));
+            if let Some(source) = source {
+                self.transfers
+                    .handoffs
+                    .insert(slot, SlotHandoff { source, deadline, offset: None });
+            }
         }
         self.request_save(true);
         self.slots_changed();
@@ -272,7 +275,7 @@ impl Cluster {
     /// Allows another node to take these slots. Its claim will no longer be treated as stale.
     pub fn grant_slots(&mut self, slots: impl IntoIterator<Item = u16>) {
         for slot in slots {
-            self.transfers.handoffs.remove(&slot);
+            self.transfers.handoffs.remove(slot);
             self.transfers.granted.insert(slot);
         }
     }
@@ -359,14 +362,14 @@ impl Cluster {
     pub(super) fn prune_handoffs(&mut self, offset: u64, slots: &SlotSet) {
         self.transfers.handoffs.retain(|slot, handoff| {
             handoff.offset.is_none_or(|handoff_offset| offset < handoff_offset)
-                || slots.contains(*slot)
+                || slots.contains(slot)
         });
     }
 
     /// On promotion, claims the slots that the former primary had taken but not yet announced.
     pub(super) fn claim_pending_handoffs(&mut self) {
         let me = self.myself;
-        for (slot, handoff) in std::mem::take(&mut self.transfers.handoffs) {
+        for (slot, handoff) in std::mem::take(&mut self.transfers.handoffs).iter() {
             if self.now > handoff.deadline {
                 continue;
             }
@@ -407,7 +410,7 @@ impl Cluster {
                 let handoff =
                     |source| SlotHandoff { source, deadline: Millis::MAX, offset: Some(offset) };
                 if find(id) != primary {
-                    self.transfers.handoffs.remove(&slot);
+                    self.transfers.handoffs.remove(slot);
                     self.close_slot(slot);
                 } else if !source.is_some_and(|source| self.record_handoff(slot, handoff(source))) {
                     self.close_slot(slot);
@@ -569,7 +572,7 @@ impl Cluster {
         match (action, self.check_set_slot(slot, action, keys_in_slot)?) {
             (SetSlot::Migrating(_), Some(target)) => {
                 tracing::info!("Migrating slot {slot} to node {}", self.node(target));
-                self.transfers.handoffs.remove(&slot);
+                self.transfers.handoffs.remove(slot);
                 self.transfers.migrating.insert(slot, target);
             }
             (SetSlot::Importing(_), Some(source)) => {

@@ -24,6 +24,7 @@ mod election;
 mod failure;
 mod faults;
 mod gossip;
+mod handoffs;
 mod health;
 mod links;
 mod loading;
@@ -56,6 +57,7 @@ pub use links::{Link, PUBLISH_OVERHEAD_BYTES, QUEUED_BYTES_MAX, QueueState};
 pub use manual::FailoverMode;
 pub use stats::BusStats;
 
+use self::handoffs::{Handoffs, SlotHandoff};
 use super::message::NodeFlags;
 use super::node::{LinkId, Node, NodeKey};
 use super::settings::{ClusterSettings, Millis};
@@ -115,17 +117,6 @@ struct DeferredActions {
     broadcast_pong: bool,
 }
 
-/// A slot that its previous owner, `source`, has agreed to hand over to this shard.
-#[derive(Debug, Clone, Copy)]
-struct SlotHandoff {
-    source: NodeKey,
-    /// The time until which the source waits for the new owner to claim the slot.
-    deadline: Millis,
-    /// On a replica, the offset at which the primary logged the handoff. The record may arrive
-    /// late, after the slot has moved again.
-    offset: Option<u64>,
-}
-
 /// The owners of the slots.
 struct SlotTable {
     /// The owner of each slot.
@@ -149,7 +140,7 @@ struct SlotTransfers {
     /// For each importing slot that its source no longer claims, when this was first seen.
     import_unclaimed_since: BTreeMap<u16, Millis>,
     /// Slots that this node or its primary has taken, but the cluster may not know that yet.
-    handoffs: BTreeMap<u16, SlotHandoff>,
+    handoffs: Handoffs,
     /// Slots that another shard has been allowed to take and has not taken yet.
     granted: SlotSet,
 }

@@ -14,7 +14,7 @@ impl Cluster {
         }
         self.slots.owners[slot as usize] = Some(key);
         self.slots.unclaimed.remove(slot);
-        self.transfers.handoffs.remove(&slot);
+        self.transfers.handoffs.remove(slot);
         let with_replicas = |node: &super::Node| !node.replicas.is_empty();
         let migration_target =
             self.node(key).slots.is_empty() && self.nodes.values().any(with_replicas);
@@ -197,8 +197,9 @@ impl Cluster {
         let mut affected = claimed.clone();
         affected.insert_all(&self.node(sender).slots);
         let super::SlotTransfers { migrating, importing, handoffs, .. } = &self.transfers;
-        for slot in migrating.keys().chain(importing.keys()).chain(handoffs.keys()) {
-            affected.insert(*slot);
+        let open = migrating.keys().chain(importing.keys()).copied();
+        for slot in open.chain(handoffs.iter().map(|(slot, _)| slot)) {
+            affected.insert(slot);
         }
         for slot in affected.iter() {
             let owner = self.slots.owners[slot as usize];
@@ -274,7 +275,7 @@ impl Cluster {
     /// Returns `true` if `source` has recently handed `slot` to this node. Its claim is then stale
     /// even with a higher epoch, which it may have taken for an unrelated reason.
     fn is_handed_off_by(&self, slot: u16, source: NodeKey) -> bool {
-        let handoff = self.transfers.handoffs.get(&slot);
+        let handoff = self.transfers.handoffs.get(slot);
         handoff.is_some_and(|handoff| handoff.source == source && self.now <= handoff.deadline)
     }
 
@@ -308,7 +309,7 @@ impl Cluster {
         if self.slots.owners[slot as usize] == Some(self.myself)
             && self.is_handed_off_by(slot, sender)
         {
-            self.transfers.handoffs.remove(&slot); // The source has learned of the handoff.
+            self.transfers.handoffs.remove(slot); // The source has learned of the handoff.
         }
         if self.slots.owners[slot as usize] == Some(sender)
             && epoch >= self.node(sender).config_epoch
