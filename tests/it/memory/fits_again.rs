@@ -167,10 +167,11 @@ impl Fixture {
             succeed(&format!("create --replicas 0 {}", address(&server)));
         }
         run_all(&mut server.client(), &mixture.writes);
-        // A server compacts at once what it has no room for.
+        // A server compacts at once what it has no room for, except for 256 KiB. Any more pending
+        // bytes would raise the limit, and hide memory that the other server wastes.
         ok(&server, "CONFIG SET maxmemory 1");
         wait_until("the data is compact", || {
-            number(&server, "compression_pending_bytes") <= 1 << 20
+            number(&server, "compression_pending_bytes") <= 300 << 10
         });
         let max =
             (number(&server, "used_memory") - number(&server, "mem_not_counted_for_evict")) / 4 * 5;
