@@ -14,33 +14,33 @@ const SYNOPSIS_WIDTH: usize = 80;
 
 /// The name and title of each page of commands, and the section of `docs/` with the differences
 /// that are not specific to one command. The name is a group, or the ACL category of a module.
-const GROUPS: &[(&str, &str, Option<&str>)] = &[
-    ("array", "Array", Some("compatibility.md#arrays")),
-    ("bitmap", "Bitmap", None),
-    ("bloom", "Bloom filter", Some("compatibility.md#probabilistic-types")),
-    ("cluster", "Cluster", Some("compatibility.md#cluster")),
-    ("connection", "Connection", Some("compatibility.md#concurrent-execution")),
-    ("cms", "Count-min sketch", Some("compatibility.md#probabilistic-types")),
-    ("cuckoo", "Cuckoo filter", Some("compatibility.md#probabilistic-types")),
-    ("generic", "Generic", None),
-    ("geo", "Geospatial", None),
-    ("hash", "Hash", None),
-    ("hyperloglog", "HyperLogLog", None),
-    ("json", "JSON", Some("compatibility.md#json")),
-    ("list", "List", None),
-    ("pubsub", "Pub/Sub", None),
-    ("scripting", "Scripting", Some("compatibility.md#scripts-and-functions")),
-    ("search", "Search", Some("search.md#differences-from-redis")),
-    ("server", "Server", Some("compatibility.md#server-information")),
-    ("set", "Set", Some("compatibility.md#ttls-of-set-members")),
-    ("sorted-set", "Sorted set", None),
-    ("stream", "Stream", None),
-    ("string", "String", None),
-    ("tdigest", "T-digest", Some("compatibility.md#probabilistic-types")),
-    ("timeseries", "Time series", Some("compatibility.md#time-series")),
-    ("topk", "Top-K", Some("compatibility.md#probabilistic-types")),
-    ("transactions", "Transaction", None),
-    ("vectorset", "Vector set", Some("compatibility.md#vector-sets")),
+const GROUPS: &[(&str, &str, &str)] = &[
+    ("array", "Array", "compatibility.md#arrays"),
+    ("bitmap", "Bitmap", "compatibility.md#commands-and-replies"),
+    ("bloom", "Bloom filter", "compatibility.md#probabilistic-types"),
+    ("cluster", "Cluster", "compatibility.md#cluster"),
+    ("connection", "Connection", "compatibility.md#concurrent-execution"),
+    ("cms", "Count-min sketch", "compatibility.md#probabilistic-types"),
+    ("cuckoo", "Cuckoo filter", "compatibility.md#probabilistic-types"),
+    ("generic", "Generic", "compatibility.md#commands-and-replies"),
+    ("geo", "Geospatial", "compatibility.md#commands-and-replies"),
+    ("hash", "Hash", "compatibility.md#commands-and-replies"),
+    ("hyperloglog", "HyperLogLog", "compatibility.md#commands-and-replies"),
+    ("json", "JSON", "compatibility.md#json"),
+    ("list", "List", "compatibility.md#commands-and-replies"),
+    ("pubsub", "Pub/Sub", "compatibility.md#commands-and-replies"),
+    ("scripting", "Scripting", "compatibility.md#scripts-and-functions"),
+    ("search", "Search", "search.md#differences-from-redis"),
+    ("server", "Server", "compatibility.md#server-information"),
+    ("set", "Set", "compatibility.md#ttls-of-set-members"),
+    ("sorted-set", "Sorted set", "compatibility.md#commands-and-replies"),
+    ("stream", "Stream", "compatibility.md#commands-and-replies"),
+    ("string", "String", "compatibility.md#commands-and-replies"),
+    ("tdigest", "T-digest", "compatibility.md#probabilistic-types"),
+    ("timeseries", "Time series", "compatibility.md#time-series"),
+    ("topk", "Top-K", "compatibility.md#probabilistic-types"),
+    ("transactions", "Transaction", "compatibility.md#commands-and-replies"),
+    ("vectorset", "Vector set", "compatibility.md#vector-sets"),
 ];
 
 const COMMANDS_INTRODUCTION: &str = "\
@@ -112,9 +112,7 @@ fn command_pages() -> BTreeMap<String, String> {
     for (group, title, section) in GROUPS {
         let path = format!("commands/{group}.md");
         let mut page = format!("# {title} commands\n");
-        if let Some(section) = section {
-            page += &format!("\nSee also the [general differences](../../{section}) from Redis.\n");
-        }
+        page += &format!("\nSee also the [general differences](../../{section}) from Redis.\n");
         let mut links = Vec::new();
         for (name, spec) in groups.remove(group).unwrap_or_else(|| panic!("{group} is empty")) {
             page += &command_entry(name, spec, differences.get(name).map_or(&[], Vec::as_slice));
