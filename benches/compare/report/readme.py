@@ -24,6 +24,7 @@ DESCRIPTIONS = {
     "BITCOUNT 1 MB": "`BITCOUNT` of a 1 MB bitmap",
     "GET and SET, Zipf, 20,000/s": "20,000 reads and writes per second",
     "PFMERGE": "Merging HyperLogLogs with `PFMERGE`",
+    "KEYS of 50,000": "`KEYS` on a database with 50,000 keys",
     "KEYS SCAN of 20": "`KEYS` and `SCAN` of a nearly empty database",
     "CLUSTER SLOTS, 30 nodes": "`CLUSTER SLOTS` with 30 nodes",
     "Resharding with redis-cli": "Resharding with `redis-cli`",
