@@ -33,6 +33,7 @@ NO_SPACE = ("Error writing to the AOF file: No space left", "AOF write error loo
             "Not sending published messages to replicas until the AOF is writable")
 FATAL_AOF_ERROR = ("Can't recover from AOF write error when the AOF fsync policy is 'always'",)
 REDIS_REPLICA = (r"Replica \S+ is not a Tsubame server",)
+FEED_ON_REDIS = (FEED_DELAYED + ".* replied: ERR unknown command 'xadd-records'",)
 OLD_PASSWORD = ("The shared configuration overrides requirepass",)
 # The operator configures one node after the other.
 NEW_FEED = ("The primary has the change feed .*, but this replica does not",

@@ -6,7 +6,7 @@ Only a killed primary loses acknowledged writes, and only those that its replica
 import time
 
 from .. import logs
-from ..applications import Endpoint, Jobs, Previews
+from ..applications import Checkout, Endpoint, Jobs, Previews
 from ..model import CLUSTER_DOWN, DEMOTED, DISCONNECTED, DISK_FULL, TRY_AGAIN
 from ..site import Node
 from .base import Deployment, in_parallel, task
@@ -52,6 +52,13 @@ class Cluster(Deployment):
         return next(node for node in self.nodes
                     if node.info("replication").get("master_port") == primary.port)
 
+    def owner_of(self, key: str) -> Node:
+        client = self.nodes[0].client
+        slot = client.cluster("keyslot", key)
+        port = next(primary[1] for first, last, primary, *_ in client.cluster("slots")
+                    if first <= slot <= last)
+        return next(node for node in self.nodes if node.port == port)
+
     def attach(self, replicas: list[Node], primaries: list[Node]) -> None:
         for replica, primary in zip(replicas, primaries, strict=True):
             add = ["--cluster add-node", replica.address, primary.address, "--cluster-slave",
@@ -79,10 +86,11 @@ class Cluster(Deployment):
         next(node for node in self.nodes if node.port == port).wait_for(role="slave")
 
     def replace_by(self, new: list[Node]) -> None:
-        old = self.nodes.copy()
-        self.attach(new, self.primaries())
+        """Promotes the attached nodes that are still replicas, and removes all other nodes."""
+        old = [node for node in self.nodes if node not in new]
         for node in new:
-            self.promote(node)
+            if not node.is_primary():
+                self.promote(node)
         self.wait_for_agreement()
         with self.fleet.stopped(lambda: self.endpoint_at("cluster", [node.port for node in new])):
             pass
@@ -94,21 +102,36 @@ class Cluster(Deployment):
           warnings=logs.CLUSTER_NODE_DOWN + logs.REMOVED)
     def migrate_from_redis(self) -> None:
         self.check_source()
-        self.replace_by([self.new_node() for _ in range(self.SHARDS)])
+        primaries = [self.new_node() for _ in range(self.SHARDS)]
+        self.attach(primaries, self.primaries())
+        self.replace_by(primaries)
         replicas = [self.new_node() for _ in range(self.SHARDS)]
         self.site.tsubame("cluster add-node", self.nodes[0].address,
                           *(node.address for node in replicas), "--shards", 0, expect="6 node(s)")
         self.nodes += replicas
 
     @task("moving", errors=FAILOVER,
-          warnings=logs.CLUSTER_NODE_DOWN + logs.REMOVED + logs.SHUTDOWN + logs.REDIS_REPLICA)
+          warnings=(*logs.CLUSTER_NODE_DOWN, *logs.REMOVED, *logs.SHUTDOWN, *logs.REDIS_REPLICA,
+                    *logs.FEED_ON_REDIS))
     def migrate_to_redis(self) -> None:
         self.remove_newer_applications()
         # A Redis cluster has only database 0.
         for node in self.primaries():
             self.site.run("redis-cli", *self.site.tls, "-p", node.port, "-n", Previews.DB,
                           "flushdb", expect="OK")
-        self.replace_by([self.new_redis(**SETTINGS) for _ in range(self.SHARDS)])
+        successors = {node: self.new_redis(**SETTINGS) for node in self.primaries()}
+        self.attach([*successors.values()], [*successors])
+        # Once Redis has the stream, the other shards accept writes but cannot deliver them.
+        first = self.owner_of(Checkout.STREAM)
+        cart = next(key for key in Checkout.CARTS if self.owner_of(key) is not first)
+        sender = self.owner_of(cart)
+        self.promote(successors[first])
+        self.run_on_key("hset", cart, "last", "undelivered")
+        self.site.wait(f"{sender} reports that Redis refuses the feed",
+                       lambda: "unknown command" in sender.info("feeds").get("feed_0_error", ""))
+        self.replace_by([*successors.values()])
+        self.run_on_key("hget", cart, "last", expect="undelivered")
+        self.run_on_key("xinfo", "groups", Checkout.STREAM, expect=Checkout.GROUP)
 
     @task("upgrades", errors=(*FAILOVER, UNREACHABLE), warnings=logs.CLUSTER_RESTART)
     def restart(self) -> None:
