@@ -146,24 +146,41 @@ fn status_line_counts_a_replicated_key_once() {
     assert!(status.as_ref().is_some_and(|line| line.contains("| 1 keys")), "{status:?}");
 }
 
+/// Runs `--kill-one` until the killed node has rejoined, and returns the output.
+fn kill_one(port: u16, options: &[&str]) -> String {
+    let mut cluster = command(port, options)
+        .args(["--kill-one", "--admin-port", "0"])
+        .spawn()
+        .expect("the process should be running");
+    let output = BufReader::new(cluster.stdout.take().expect("the stream should be piped")).lines();
+    let text: String =
+        output.map_while(Result::ok).take_while(|it| !it.contains("nodes up")).collect();
+    cluster.kill().expect("the process should be running");
+    let errors = cluster.wait_with_output().expect("the process should exit").stderr;
+    assert!(text.contains("is back"), "{text}{}", errors.escape_ascii());
+    text
+}
+
+/// The tool once followed `MOVED`, and took the first node for the primary of any key.
+#[test]
+fn kill_one_reports_the_failover_of_the_shard_that_it_writes_to() {
+    let port = free_ports(6);
+    let text = kill_one(port, &[]);
+    // The key is in slot 10361, which belongs to the second shard.
+    let (primary, replica) = (port + 1, port + 4);
+    assert!(
+        text.contains(&format!("Port {primary} is back, as a replica of {replica}.")),
+        "{text}"
+    );
+}
+
 #[test]
 #[ignore = "slow"]
 fn kill_one_finds_all_acknowledged_writes_with_strong_consistency() {
     let sentinel_port = free_ports(3).to_string();
     for options in [["--strong", "--nodes", "1"], ["--sentinel", "--sentinel-port", &sentinel_port]]
     {
-        let mut command = command(free_ports(3), &options);
-        let mut cluster = command
-            .args(["--kill-one", "--admin-port", "0"])
-            .spawn()
-            .expect("the process should be running");
-        let output =
-            BufReader::new(cluster.stdout.take().expect("the stream should be piped")).lines();
-        let text: String =
-            output.map_while(Result::ok).take_while(|it| !it.contains("nodes up")).collect();
-        cluster.kill().expect("the process should be running");
-        let errors = cluster.wait_with_output().expect("the process should exit").stderr;
-        assert!(text.contains("is back"), "{text}{}", errors.escape_ascii());
+        let text = kill_one(free_ports(3), &options);
         let words: Vec<_> = text.split_once("Found ").expect("a count").1.split(' ').collect();
         assert!(words[0] == words[2] && words[0] != "0", "{text}");
     }

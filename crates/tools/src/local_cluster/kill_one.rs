@@ -4,6 +4,8 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use tsubame_transport::peer::Reply;
+
 use super::{Connection, Error, Node, Options, START_TIMEOUT, print, start_node, wait_for};
 
 /// The time of writing before the primary is killed.
@@ -11,7 +13,8 @@ const WRITE_TIME: Duration = Duration::from_millis(500);
 
 /// Reports the outage and the writes that have survived, and restarts the node.
 pub(super) async fn run(options: &Options, nodes: &mut [Node], dir: &Path) -> io::Result<()> {
-    let key = &format!("kill-one:{:016x}", rand::random::<u64>());
+    // The hash tag selects the same shard in every run.
+    let key = &format!("{{kill-one}}:{:016x}", rand::random::<u64>());
     let (old, primary) = find_primary(nodes, key).await?;
     primary.call::<i64>("SETBIT", &[key, "1", "1"]).await?;
     let (port, mut acknowledged) = (nodes[old].port, 1u64);
@@ -56,7 +59,7 @@ async fn find_primary(nodes: &[Node], key: &str) -> Result<(usize, Connection), 
     wait_for("a primary to accept writes", START_TIMEOUT, async || {
         for (index, node) in nodes.iter().enumerate() {
             if let Ok(conn) = node.open().await
-                && conn.call::<i64>("SETBIT", &[key, "0", "0"]).await.is_ok()
+                && accepts_write(node, &conn.address, key).await
             {
                 found = Some((index, conn));
                 break;
@@ -66,4 +69,12 @@ async fn find_primary(nodes: &[Node], key: &str) -> Result<(usize, Connection), 
     })
     .await?;
     Ok(found.expect("the wait has succeeded"))
+}
+
+/// Uses a plain connection, because a [`Connection`] follows `MOVED` to another node.
+async fn accepts_write(node: &Node, address: &str, key: &str) -> bool {
+    let Ok(mut peer) = node.connector.connect_peer(address, START_TIMEOUT).await else {
+        return false;
+    };
+    matches!(peer.request(&["SETBIT", key, "0", "0"]).await, Ok(Reply::Integer(_)))
 }
