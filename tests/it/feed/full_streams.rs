@@ -128,12 +128,22 @@ fn expiry_waits_from_the_start_of_the_server() {
 /// The keys are compressed to almost nothing, but their entries are not.
 #[test]
 fn expiry_waits_for_free_memory() {
-    for limit in [["--maxmemory", "16mb"], ["--database-limits", "0 maxmemory 8mb"]] {
+    for (limit, section, limit_mb) in [
+        (["--maxmemory", "16mb"], "memory", 16),
+        (["--database-limits", "0 maxmemory 8mb"], "databases", 8),
+    ] {
         let feed = ["--change-feed", "feed events=expired"];
         let (_server, mut client) = start_with_group(&[limit, feed].concat());
         let client = &mut client;
         run(client, "CONFIG SET string-compression yes; DEBUG SET-ACTIVE-EXPIRE 0");
         (0..500).for_each(|n| run(client, &format!("SETRANGE k{n} 40000 x; PEXPIRE k{n} 1")));
+        // At the limit, the delay would end to make room.
+        wait_until("compression has made room", || {
+            let text = call(client, &format!("INFO {section}"));
+            let used = text.split_once("used_memory").expect("the section has that field").1;
+            let used = used[1..].split(|it: char| !it.is_ascii_digit()).next();
+            used.and_then(|it| it.parse::<u64>().ok()).expect("a number") < (limit_mb << 20) * 4 / 5
+        });
         run(client, "CONFIG SET string-compression no; DEBUG SET-ACTIVE-EXPIRE 1");
         wait_until_full(client);
         expect_all_expiries(client, 500);
