@@ -36,7 +36,7 @@ pub enum Mode {
     Auto,
     /// A cluster, even if `HELLO` does not report one, as with some proxies.
     Cluster,
-    /// A single server.
+    /// A single server. The client still follows a `MOVED` reply to another server.
     Standalone,
 }
 

@@ -1,7 +1,9 @@
 //! The task that empties the outboxes, and its part of the cron.
 
+use std::sync::atomic::Ordering;
+
 use tsubame_config::StreamLimits;
-use tsubame_storage::feed::{Action, BatchEnd, StreamName};
+use tsubame_storage::feed::{Action, BatchEnd, Outbox, StreamName};
 use tsubame_storage::keyspace::{Key, key_slot};
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
@@ -31,6 +33,10 @@ pub(super) enum Route {
 pub fn delivery_task() -> Task {
     Task::sliced(|executor| {
         let start = executor.ticks();
+        // A new feed would pass for an interrupted one if it had a stream before its declaration.
+        if !declare(executor) {
+            return TaskProgress::More;
+        }
         loop {
             let streams = executor.store().outboxes.due_streams();
             if streams.is_empty() {
@@ -80,40 +86,89 @@ pub fn cron(executor: &mut Executor) {
         }
         executor.commit();
     }
-    if executor.may_write(BackgroundWriter::FeedDelivery) {
-        declare(executor, is_defined);
-    }
+    declare(executor);
     executor.leave_batch();
 }
 
-/// Logs which feeds this primary defines, where the log says otherwise.
-fn declare(executor: &mut Executor, is_defined: impl Fn(&StreamName) -> bool) {
-    let outdated = executor.store().outboxes.with_all(|all| {
-        let all = all.iter().filter(|it| it.is_declared != is_defined(&it.stream));
-        Vec::from_iter(all.map(|it| (it.stream.clone(), it.is_missing, it.was_defined)))
+/// Logs which feeds this primary defines, where the log says otherwise. A gap precedes a declaration
+/// if consumers may have missed changes, or will. Returns `false` if the shard of a stream was busy.
+fn declare(executor: &mut Executor) -> bool {
+    let server = executor.server.clone();
+    let outboxes = &server.engine.store.outboxes;
+    let feeds = server.config.change_feed.all().clone();
+    let is_defined = |it: &StreamName| feeds.iter().any(|feed| feed.has_stream(it.db, &it.key));
+    let is_outdated = |it: &Outbox| match is_defined(&it.stream) {
+        true => !it.is_capturing(),
+        false => it.is_declared,
+    };
+    let outdated = outboxes.with_all(|all| {
+        Vec::from_iter(all.iter().filter(|it| is_outdated(it)).map(|it| it.stream.clone()))
     });
-    for (stream, is_missing, was_defined) in outdated {
+    if outdated.is_empty() || !executor.may_write(BackgroundWriter::FeedDelivery) {
+        return true;
+    }
+    for stream in outdated {
         let is_defined = is_defined(&stream);
-        if is_missing || !is_defined && !was_defined {
+        if stream.db >= executor.store().databases() {
+            // The log cannot select that database.
+            outboxes.with(stream.db, &stream.key, |it| {
+                (it.is_declared, it.is_interrupted) = (is_defined, false);
+            });
+            continue;
+        } else if !executor.spin_latch(key_slot(&stream.key)) {
+            return false;
+        }
+        // The cron and the task can both get here, and the latch orders them.
+        if outboxes.with(stream.db, &stream.key, |it| is_outdated(it)) {
+            let has_gap =
+                if is_defined { resume(executor, &stream) } else { suspend(&server, &stream) };
+            if has_gap {
+                executor.keyspace(0).capture_gap(&stream, "undefined");
+            }
+            executor.effects.log.push_feed_message(stream.message(Action::Declare(is_defined)));
+            executor.effects.log.end_transaction();
+        }
+        executor.commit();
+    }
+    true
+}
+
+/// Returns `true` if a feed that this primary defines is not new, and has missed changes. The shard
+/// of its stream must be latched.
+fn resume(executor: &mut Executor, stream: &StreamName) -> bool {
+    let (server, key) = (executor.server.clone(), Key::new(&stream.key));
+    let (is_interrupted, is_declared, appended) =
+        server.engine.store.outboxes.with(stream.db, key.bytes, |it| {
+            (it.is_interrupted, it.is_declared, it.stats.appended)
+        });
+    let is_local = matches!(route(executor, key.bytes), Route::Local);
+    let ks = &executor.keyspace(stream.db);
+    let has_gap = if is_interrupted {
+        is_declared || !is_local || ks.peek_shared(&key).is_some()
+    } else {
+        // The feed has been defined since the load or the promotion.
+        is_local
+            && server.status.has_inherited_data.load(Ordering::Relaxed)
+            && feed_stream::has_had_more_entries(ks, &key, appended)
+    };
+    if has_gap {
+        tracing::warn!("The change feed {stream} has a gap: a primary has not defined it");
+    }
+    has_gap
+}
+
+/// Notes that this primary does not define a declared feed. Returns `true` if it was promoted
+/// without it.
+fn suspend(server: &Server, stream: &StreamName) -> bool {
+    server.engine.store.outboxes.with(stream.db, &stream.key, |outbox| {
+        if outbox.is_missing || !outbox.was_defined {
+            outbox.is_interrupted = true;
             tracing::warn!(
                 "This primary does not define the change feed {stream}, and reports no changes"
             );
         }
-        if is_missing {
-            executor.keyspace(0).capture_gap(&stream, "undefined");
-        }
-        if stream.db < executor.store().databases() {
-            executor.effects.log.push_feed_message(stream.message(Action::Declare(is_defined)));
-        } else {
-            // The log cannot select that database.
-            executor
-                .store()
-                .outboxes
-                .with(stream.db, &stream.key, |it| it.is_declared = is_defined);
-        }
-        executor.effects.log.end_transaction();
-        executor.commit();
-    }
+        outbox.is_missing
+    })
 }
 
 /// The result holds for the rest of the current batch.

@@ -429,6 +429,9 @@ impl PrimaryLink {
         db: u16,
         is_tsubame: bool,
     ) -> Result<(), LinkError> {
+        if !is_tsubame && self.server.replication.is_current(self.generation) {
+            super::role::interrupt_feeds(&self.server);
+        }
         let applier = Applier::new(self.server.clone(), self.generation, &connection, db);
         match connection.replace_socket(()) {
             (Stream::Tcp(socket), rest) => {

@@ -3,13 +3,15 @@
 //! A function that takes `log` must be called with all shards held. `log` is the pending log record
 //! of the calling executor.
 
+use std::sync::atomic::Ordering;
+
 use tsubame_base::shard::WakeSet;
 use tsubame_cluster::NodeId;
 use tsubame_storage::oplog::PendingWrites;
 
 use crate::logging::{self, Role};
 use crate::persistence::Persistence;
-use crate::persistence::aof::rewrite::rewrite_after_promotion;
+use crate::persistence::aof::rewrite::{require_rewrite, rewrite_after_promotion};
 use crate::server::Server;
 use crate::server::replication::ReplId;
 use crate::session::Message;
@@ -48,10 +50,11 @@ pub fn become_primary(server: &Server, log: &mut PendingWrites) -> bool {
         if let Some(reason) = blocker {
             tracing::warn!("Becoming a primary by request although {reason}");
         }
-        if server.status.has_used_replay_time.swap(false, std::sync::atomic::Ordering::Relaxed) {
+        if server.status.has_used_replay_time.swap(false, Ordering::Relaxed) {
             // The other replicas have used their own clocks, so they need a full synchronization.
             server.replication.forget_previous_history();
         }
+        server.interrupt_undeclared_feeds();
         rewrite_after_promotion(server, halt.is_some_and(|halt| halt.has_diverged));
         record_repl_id_in_aof(server);
         server.config.replicaof.store(None);
@@ -59,6 +62,19 @@ pub fn become_primary(server: &Server, log: &mut PendingWrites) -> bool {
         server.update_log_state(log);
     }
     was_replica
+}
+
+/// Notes that the primary is Redis or Valkey, which report no changes to the feeds.
+pub(super) fn interrupt_feeds(server: &Server) {
+    if !server.engine.store.outboxes.interrupt() {
+        return;
+    }
+    // The replicas of this server cannot tell from the log, but they can from a snapshot.
+    server.replication.forget_previous_history();
+    // Nor can a load, if the AOF marks all commands as written by Tsubame.
+    if server.status.has_diverging_writes.load(Ordering::Relaxed) {
+        require_rewrite(server);
+    }
 }
 
 fn set_role(server: &Server, role: Role) {
@@ -103,7 +119,7 @@ pub(super) fn free_backlog(server: &Server, log: &mut PendingWrites) {
 /// Starts or stops keeping the replication history for a continuous backup.
 pub fn set_backed_up(server: &Server, log: &mut PendingWrites, is_backed_up: bool) {
     let was_known = server.known_repl_id().is_some();
-    server.replication.is_backed_up.store(is_backed_up, std::sync::atomic::Ordering::Relaxed);
+    server.replication.is_backed_up.store(is_backed_up, Ordering::Relaxed);
     if was_known {
         return forget_unused_history(server, log);
     }

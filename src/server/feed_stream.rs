@@ -97,6 +97,12 @@ pub fn inspect(server: &Server, ks: &mut Keyspace<'_>, key: &Key<'_>, may_write:
     }
 }
 
+/// Returns `true` if more than `count` entries have ever been added to a stream, or if it is cold.
+pub fn has_had_more_entries(ks: &Keyspace<'_>, key: &Key<'_>, count: u64) -> bool {
+    ks.peek_shared(key).is_some_and(|found| found.kind() == ObjType::Stream && found.is_stub())
+        || find(ks, key).is_some_and(|stream| stream.entries.metadata().entries_added > count)
+}
+
 /// Returns `true` if a stream was larger than its share when it was last measured. Needs no latch.
 pub fn exceeds_share(server: &Server, db: u16, key: &Key<'_>) -> bool {
     let size = server.engine.store.outboxes.with(db, key.bytes, |it| it.stats.measurement);

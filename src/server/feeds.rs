@@ -1,5 +1,7 @@
 //! The effects of change feeds on commits and on commands. See `docs/internals/change-feeds.md`.
 
+use std::sync::atomic::Ordering;
+
 use tsubame_base::shard::WakeSet;
 use tsubame_storage::oplog::PendingWrites;
 
@@ -32,6 +34,17 @@ impl Server {
                         .with(feed.db, feed.stream.as_bytes(), |it| it.delays_writers())
                 },
             )
+    }
+
+    /// Notes that this server has taken over data from a file or from a primary. A feed that their
+    /// log does not declare has missed changes.
+    pub fn interrupt_undeclared_feeds(&self) {
+        self.status.has_inherited_data.store(true, Ordering::Relaxed);
+        for feed in self.config.change_feed.all().iter() {
+            self.engine.store.outboxes.with(feed.db, feed.stream.as_bytes(), |outbox| {
+                outbox.is_interrupted |= !outbox.is_declared;
+            });
+        }
     }
 
     /// Fails if a feed is defined in a cluster. Moving keys one by one would report them as deleted,

@@ -30,6 +30,8 @@ pub struct NodeStatus {
     aof_failure: Mutex<String>,
     /// A write has had a result that Redis would not have, so the AOF must name its writer.
     pub(crate) has_diverging_writes: AtomicBool,
+    /// This server has taken over data from a file or from a primary.
+    pub(crate) has_inherited_data: AtomicBool,
     /// This replica has used `replay_time_ms`, so other replicas can have other timestamps.
     pub(crate) has_used_replay_time: AtomicBool,
     /// The Unix time for the commands of the replayed batch that were logged without their time.
@@ -61,6 +63,7 @@ impl Default for NodeStatus {
             shutdown_signal: AtomicI32::new(NO_SIGNAL),
             reject_reasons: AtomicU8::new(0),
             has_diverging_writes: AtomicBool::new(false),
+            has_inherited_data: AtomicBool::new(false),
             has_used_replay_time: AtomicBool::new(false),
             replay_time_ms: Mutex::default(),
             aof_failure: Mutex::default(),

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use tsubame_base::shard::ShardSet;
 use tsubame_cluster::SlotSet;
 use tsubame_storage::extension::LogExtension;
-use tsubame_storage::feed::{Action, Message, SavedRecords};
+use tsubame_storage::feed::{Action, Message, SavedRecords, StreamName};
 
 use super::import::must_wait_for_pause;
-use crate::dispatch::{ReplayBatch, on_worker};
+use crate::dispatch::{Executor, ReplayBatch, on_worker};
 use crate::server::Server;
 use crate::server::command::Stop;
 
@@ -58,6 +58,15 @@ pub(super) async fn import_records(server: &Server, batch: Arc<ReplayBatch>) -> 
         })
     });
     imported.await == Some(true)
+}
+
+/// Adds a gap to each feed, because the source of imported slots has not reported their changes.
+pub(super) fn capture_gaps(executor: &mut Executor) {
+    let feeds = executor.server.config.change_feed.all().clone();
+    for feed in feeds.iter() {
+        let stream = StreamName { db: feed.db, key: feed.stream.as_bytes().into() };
+        executor.keyspace(0).capture_gap(&stream, "undefined");
+    }
 }
 
 /// Removes the records of slots that have moved, of which the target has those in `sent`. If that is

@@ -728,7 +728,7 @@ impl Import {
 
     /// Takes ownership of the slots and announces it to the cluster.
     async fn claim_slots(&self) -> Result<(), ImportError> {
-        let job = self.job.clone();
+        let (job, is_tsubame) = (self.job.clone(), self.info.is_tsubame.load(Ordering::Relaxed));
         let timeout_ms = self.server.config.cluster_manual_failover_timeout.get_ms();
         let deadline = self.granted_at.map(|at| at + Duration::from_millis(timeout_ms / 2));
         let claimed = on_worker(&self.server, move |executor| {
@@ -739,7 +739,13 @@ impl Import {
             if must_wait_for_pause(&executor.server) {
                 return Err(Stop::Retry);
             }
-            executor.with_barrier(|executor| claim_slots(executor, &job))
+            executor.with_barrier(|executor| {
+                claim_slots(executor, &job)?;
+                if !is_tsubame {
+                    feeds::capture_gaps(executor);
+                }
+                Ok(())
+            })
         });
         claimed.await.ok_or(ImportError::ShuttingDown)?
     }

@@ -235,6 +235,7 @@ impl AofFiles {
         }
         let seconds = started.elapsed().as_secs_f64();
         tracing::info!("DB loaded from append only file: {seconds:.3} seconds");
+        server.interrupt_undeclared_feeds();
         Persistence::of(server).may_have_incomplete_aof.fetch_or(has_gap, Ordering::Relaxed);
         if has_gap && log.id.is_some() {
             // The position would let this copy pass for complete in a resynchronization or election.
@@ -303,7 +304,7 @@ impl FileLoader<'_> {
         }
         let result = source.seek(SeekFrom::Start(offset));
         result.map_err(|error| AofError::Read { file: file(), error })?;
-        let mut replayer = Replayer::new(self.server, self.path, self.name);
+        let mut replayer = Replayer::new(self.server, self.path, self.name, is_base);
         let commands = CommandReader::new(source, offset, Vec::new());
         let block_bytes = (replayer.batch_bytes_max() / BATCH_BLOCKS) as usize;
         let result = replayer.replay(commands.with_block_bytes_max(block_bytes));
@@ -501,6 +502,10 @@ struct Replayer<'a> {
     first_offset: Option<u64>,
     /// The file offset up to which the last `#tsubame-own` header applies.
     own_end: u64,
+    /// A base has no such headers.
+    is_base: bool,
+    /// No header covers some command since the last message for an outbox.
+    has_foreign_commands: bool,
     lost: LostWrites,
     done: Sender<LostWrites>,
     completions: Receiver<LostWrites>,
@@ -509,7 +514,7 @@ struct Replayer<'a> {
 }
 
 impl<'a> Replayer<'a> {
-    fn new(server: &'a Server, path: &'a Path, name: &'a str) -> Self {
+    fn new(server: &'a Server, path: &'a Path, name: &'a str, is_base: bool) -> Self {
         let (done, completions) = channel();
         let (blocks, pending) = (Vec::new(), Vec::new());
         let (since_multi_key, multi) = (None, None);
@@ -531,6 +536,8 @@ impl<'a> Replayer<'a> {
             log,
             first_offset: None,
             own_end: 0,
+            is_base,
+            has_foreign_commands: false,
             lost: LostWrites::default(),
             done,
             completions,
@@ -565,9 +572,19 @@ impl<'a> Replayer<'a> {
                 result = Err(FileError::Read(ReadError::Truncated { at }));
             }
         }
+        self.update_outboxes(&[]);
         self.dispatch_batch()?;
         self.wait_for_partitions()?;
         result
+    }
+
+    /// Applies `messages`, after interrupting the feeds if Redis has written a command before them.
+    fn update_outboxes(&mut self, messages: &[Vec<u8>]) {
+        let outboxes = &self.server.engine.store.outboxes;
+        if std::mem::take(&mut self.has_foreign_commands) {
+            outboxes.interrupt();
+        }
+        outboxes.replay(messages.iter().map(Vec::as_slice));
     }
 
     fn batch_bytes_max(&self) -> u64 {
@@ -645,9 +662,8 @@ impl<'a> Replayer<'a> {
                 | RecordKind::SyncSlots => {}
             }
             if !self.feed_messages.is_empty() && self.multi.is_none() {
-                let outboxes = &self.server.engine.store.outboxes;
-                outboxes.replay(self.feed_messages.iter().map(Vec::as_slice));
-                self.feed_messages.clear();
+                let messages = std::mem::take(&mut self.feed_messages);
+                self.update_outboxes(&messages);
             }
         }
         Ok(())
@@ -703,6 +719,7 @@ impl<'a> Replayer<'a> {
         }
         let block = self.blocks.len() as u32 - 1;
         let is_own = self.blocks[block as usize].start_of(record) < self.own_end;
+        self.has_foreign_commands |= !is_own && !self.is_base;
         self.pending.push(PendingCommand { action, block, record, is_own });
         if may_dispatch && self.pending.len() >= BATCH_COMMANDS {
             self.dispatch_batch()

@@ -168,10 +168,15 @@ pub fn start_rewrite(server: &Server) -> Result<RewriteStart, InProgress> {
 /// Rewrites the AOF of a promoted replica if it may lack changes: after a gap, the writes of the
 /// replica's own clients, or if it `has_diverged`. The cron retries until a rewrite succeeds.
 pub fn rewrite_after_promotion(server: &Server, has_diverged: bool) {
-    let persistence = Persistence::of(server);
-    let is_incomplete = has_diverged || persistence.may_have_incomplete_aof.load(Ordering::Relaxed);
-    if is_incomplete && server.config.appendonly.get() {
-        persistence.needs_file_rewrite.store(true, Ordering::Relaxed);
+    if has_diverged || Persistence::of(server).may_have_incomplete_aof.load(Ordering::Relaxed) {
+        require_rewrite(server);
+    }
+}
+
+/// Starts a rewrite if the AOF is on. The cron retries until one succeeds.
+pub fn require_rewrite(server: &Server) {
+    if server.config.appendonly.get() {
+        Persistence::of(server).needs_file_rewrite.store(true, Ordering::Relaxed);
         let _ = start_rewrite(server);
     }
 }

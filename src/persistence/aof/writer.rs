@@ -109,6 +109,13 @@ fn log_annotation(id: ReplId, offset: u64) -> SharedBytes {
     AofExtension::LogPosition.line(format_args!("{id} {offset}")).into()
 }
 
+/// Returns `true` if a load must be able to tell the commands of Tsubame from those of Redis. Each
+/// reason takes effect before the first such command is logged.
+fn needs_own_header(server: &Server) -> bool {
+    server.status.has_diverging_writes.load(Ordering::Relaxed)
+        || server.engine.store.outboxes.with_all(|all| all.iter().any(|it| it.is_capturing()))
+}
+
 /// An action that the writer performs when it reaches a log offset.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Event {
@@ -258,8 +265,7 @@ impl AofWriter {
         {
             self.file.push(format!("#{tag}:\r\n").into_bytes().into());
         }
-        // A command sets the flag before it is logged.
-        if len > 0 && server.status.has_diverging_writes.load(Ordering::Relaxed) {
+        if len > 0 && needs_own_header(server) {
             let mut bytes = AofExtension::OwnBytes.line(len);
             // Each buffer takes a system call.
             while len <= JOINED_BYTES_MAX

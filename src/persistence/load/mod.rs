@@ -342,6 +342,7 @@ pub(super) fn replace_all(
             server.scripting.functions.replace(libraries);
             replace_indexes(&server, indexes);
             server.engine.store.outboxes.replace(feed_messages.iter().map(Vec::as_slice));
+            server.interrupt_undeclared_feeds();
             on_activate(executor);
         } else {
             ks.discard_staged();

@@ -5,6 +5,7 @@ mod durability;
 mod entries;
 mod flush;
 mod full_streams;
+mod interruption;
 mod limits;
 mod restore;
 mod tiering;

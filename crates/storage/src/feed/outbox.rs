@@ -71,6 +71,8 @@ pub struct Outbox {
     pub was_defined: bool,
     /// This node lacks the feed of its primary, or did so when it was promoted.
     pub is_missing: bool,
+    /// A primary without the feed may have changed keys since it was last declared.
+    pub is_interrupted: bool,
     /// The position of the last [`Action::Receipt`].
     pub receipt: Option<Position>,
     /// The next batch may be empty.
@@ -206,10 +208,19 @@ impl Outboxes {
         for outbox in &mut state.outboxes {
             outbox.remove_first(outbox.records.len());
             (outbox.is_declared, outbox.receipt, outbox.term_start) = (false, None, None);
+            outbox.is_interrupted = false;
             outbox.gaps.clear();
             outbox.expiry.reset();
         }
         self.apply(&mut state, messages, 0);
+    }
+
+    /// Notes that the next changes come from Redis or Valkey, which capture none. Returns `true` if
+    /// some feed is declared.
+    pub fn interrupt(&self) -> bool {
+        let outboxes = &mut self.state.lock().outboxes;
+        outboxes.iter_mut().for_each(|it| it.is_interrupted |= it.is_declared);
+        outboxes.iter().any(|it| it.is_declared)
     }
 
     /// Returns the markers, and the records of the slots that `is_wanted` accepts.
@@ -222,7 +233,7 @@ impl Outboxes {
         };
         let outboxes = &self.state.lock().outboxes;
         let state = outboxes.iter().flat_map(|it| {
-            let declaration = it.is_declared.then_some(Action::Declare(true));
+            let declaration = it.is_capturing().then_some(Action::Declare(true));
             let actions = declaration.into_iter().chain(it.receipt.map(Action::Receipt));
             actions.map(|action| (it.stream.clone(), action))
         });
@@ -276,7 +287,7 @@ impl Outboxes {
         }
         state.outboxes.retain(|it| {
             let is_in_use = !it.is_empty() || it.has_sender || now_ms < it.keeps_term_until_ms;
-            is_in_use || it.is_declared || is_defined(&it.stream)
+            is_in_use || it.is_declared || it.is_interrupted || is_defined(&it.stream)
         });
         state.outboxes.iter_mut().for_each(|outbox| outbox.is_postponed = false);
         self.publish(&mut state);
@@ -341,6 +352,7 @@ impl Outbox {
             is_declared: false,
             was_defined: false,
             is_missing: false,
+            is_interrupted: false,
             receipt: None,
             is_probe_due: false,
             next_probe_ms: 0,
@@ -370,6 +382,11 @@ impl Outbox {
 
     pub fn oldest(&self) -> Option<Record<'_>> {
         self.records.front().map(|(record, _)| Record(record))
+    }
+
+    /// Returns `true` if the log has a record for each change since the feed was declared.
+    pub fn is_capturing(&self) -> bool {
+        self.is_declared && !self.is_interrupted
     }
 
     /// Returns `true` if a quarter of the room is in use.
@@ -468,7 +485,10 @@ impl Outbox {
                 self.bytes = self.records.iter().map(|(record, _)| memory_of(record)).sum();
                 self.generation += 1;
             }
-            Action::Declare(is_defined) => self.is_declared = is_defined,
+            Action::Declare(is_defined) => {
+                self.is_declared = is_defined;
+                self.is_interrupted &= !is_defined;
+            }
             Action::Receipt(position) => self.receipt = Some(position),
         }
     }
