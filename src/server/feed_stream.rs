@@ -264,8 +264,8 @@ fn measure_lag(stream: &Stream, now_ms: u64) -> (u64, u64, u64) {
     let metadata = stream.entries.metadata();
     match read_position(stream) {
         Some((last_read, unread @ 1..)) => {
-            // The next entry is no older than the last one that was read.
-            (metadata.len, unread, now_ms.saturating_sub(last_read.max(metadata.first_id).ms))
+            let oldest = last_read.next().and_then(|id| stream.entries.first_id_from(id));
+            (metadata.len, unread, oldest.map_or(0, |id| now_ms.saturating_sub(id.ms)))
         }
         _ => (metadata.len, 0, 0),
     }

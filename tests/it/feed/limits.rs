@@ -53,6 +53,16 @@ fn trimming_counts_the_entries_that_a_group_has_not_read() {
 }
 
 #[test]
+fn lag_does_not_include_the_time_in_which_the_feed_was_idle() {
+    let server = start(&["--change-feed", "feed"]);
+    let client = &mut server.client();
+    run(client, "XADD feed 1-0 a 1; XGROUP CREATE feed g $");
+    write(client, 1);
+    wait_until("the lag is measured", || number(client, "lag") == 1);
+    assert!(number(client, "lag_ms") < 3_600_000, "the entry that was read is from 1970");
+}
+
+#[test]
 fn each_loss_is_followed_by_a_gap_that_the_group_has_not_read() {
     let server = start(&["--change-feed", "feed maxlen=4"]);
     let client = &mut server.client();

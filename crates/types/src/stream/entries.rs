@@ -164,6 +164,15 @@ impl Entries {
         self.slots(id, StreamId::MAX).map(count).sum::<usize>() as u64
     }
 
+    /// Returns the ID of the first entry from `id` on. It reads no stored node, and returns a lower
+    /// bound for an entry in one.
+    pub fn first_id_from(&self, id: StreamId) -> Option<StreamId> {
+        self.slots(id, StreamId::MAX).find_map(|(first, slot)| match slot.stored() {
+            Some(_) => Some(first.max(id)),
+            None => slot.node().offsets(first).map(|(_, own)| own).find(|own| *own >= id),
+        })
+    }
+
     /// Returns the last ID that a trim to `len_max` entries would remove, if any. With
     /// `is_approximate`, that is the end of a node, and no node is read.
     pub fn last_trimmed_id(&self, len_max: u64, is_approximate: bool) -> Option<StreamId> {
