@@ -48,8 +48,8 @@ class Deployment:
         self.nodes: list[Node] = []
         self.backups = site.directory / "backups"
         site.stack.callback(shutil.rmtree, self.backups, ignore_errors=True)
-        # The unread entries of the feed that `undo_flushall` has deleted and restored.
-        self.flushed_entries = 0
+        # The unread entries of the feed that `undo_flushall` has deleted and restored on each node.
+        self.flushed_entries: dict[Node, int] = {}
         # The settings of each new Tsubame node. `limit_memory` lowers the limit.
         self.settings = {"maxmemory": (40 if site.options.small else 100) << 20,
                          "maxmemory-policy": "volatile-lru", "backup-url": f"file://{self.backups}",
@@ -143,7 +143,8 @@ class Deployment:
     def check_feed(self, node: Node) -> None:
         self.site.wait(f"the feed of {node} works", lambda: feed_info(node)["status"] == "ok")
         info = feed_info(node)
-        require(not info["dropped"] and info["trimmed_unread"] in (0, self.flushed_entries),
+        flushed = self.flushed_entries.get(node)
+        require(not info["dropped"] and info["trimmed_unread"] in (0, flushed),
                 f"{node} lost changes: {info}")
 
     def configure_feed(self, definition: str) -> None:
@@ -328,8 +329,8 @@ class Deployment:
                 node.cli("flushall")
             self.wait_for_feed()
             self.run_on_key("xrange", Checkout.STREAM, "-", "+", expect="event\nflush")
-            self.flushed_entries = max(feed_info(it)["trimmed_unread"] for it in self.primaries())
             for node in self.primaries():
+                self.flushed_entries[node] = feed_info(node)["trimmed_unread"]
                 site.wait(f"{node} has uploaded that time", lambda: (
                     time.time() - node.info("backup")["backup_lag_seconds"] > before + 1))
             site.tsubame("backup list", self.backups, expect="can be restored", tls=False)
