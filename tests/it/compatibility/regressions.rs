@@ -816,8 +816,11 @@ fn synchronous_free_of_a_large_value_records_a_latency_event() {
     latest(client);
     assert_replies(client, &[("CONFIG SET maxmemory-policy allkeys-lru maxmemory 4mb", "+OK")]);
     wait_until("the large key is evicted", || call(client, "DBSIZE") == ":0");
-    let reply = latest(client);
-    assert!(reply.contains("eviction-del") && reply.contains("eviction-cycle"), "{reply}");
+    // The key leaves the count before another worker has freed its value.
+    wait_until("the eviction is recorded", || {
+        let reply = call(client, "LATENCY LATEST");
+        reply.contains("eviction-del") && reply.contains("eviction-cycle")
+    });
 }
 
 #[test]
