@@ -889,6 +889,8 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
     let restore = "EVAL redis.call('RESTORE','copy',0,redis.call('DUMP','list'),'REPLACE') 0";
     let ints = String::from_iter((1..=20).map(|n| format!(" ints:{n}")));
     let trim = "COPY list copy REPLACE; EVAL redis.call('LTRIM',KEYS[1],@,-1) 1 copy";
+    // One search costs less than the variation of the event loop. With a DFA, the ratio is 12.
+    let grep = format!("EVAL {} 0", "redis.call('ARGREP','array',0,0,unpack(ARGV))".repeat(20));
     let count_keys = format!("SELECT @; MULTI{}; EXEC; SELECT 0", "; DBSIZE".repeat(20));
     for (user, sigil) in [("channels", '&'), ("keys", '~')] {
         let patterns = String::from_iter((0..1000).map(|n| format!(" {sigil}{n}")));
@@ -916,7 +918,7 @@ fn instructions_counted_by_valgrind_are_those_of_a_similar_command() {
         (["HGETALL expired", "HGETALL missing"], 1.5),
         (["BITCOUNT bits", "BITPOS bits 1"], 1.3),
         ([restore, "DUMP list"], 3.2),
-        (["ARGREP array 0 0 RE n.ne", "ARGREP array 0 0 GLOB n?ne"], 2.3),
+        ([&format!("{grep} RE n.ne"), &format!("{grep} GLOB n?ne")], 6.0),
         ([&format!("CLIENT LIST ID {id}"), "CLIENT INFO"], 1.4),
         (["KEYS none*", "SCAN 0 MATCH none* COUNT 20000"], 0.75),
         (["XINFO STREAM producers", "XINFO STREAM brief"], 1.3),
