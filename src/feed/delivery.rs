@@ -139,6 +139,8 @@ fn resume(executor: &mut Executor, stream: &StreamName) -> bool {
     let (server, key) = (executor.server.clone(), Key::new(&stream.key));
     let (is_interrupted, is_declared, appended) =
         server.engine.store.outboxes.with(stream.db, key.bytes, |it| {
+            // The task can declare a feed before the cron has seen it.
+            it.was_defined = true;
             (it.is_interrupted, it.is_declared, it.stats.appended)
         });
     let is_local = matches!(route(executor, key.bytes), Route::Local);
