@@ -34,8 +34,6 @@ NO_SPACE = ("Error writing to the AOF file: No space left", "AOF write error loo
 FATAL_AOF_ERROR = ("Can't recover from AOF write error when the AOF fsync policy is 'always'",)
 REDIS_REPLICA = (r"Replica \S+ is not a Tsubame server",)
 FEED_ON_REDIS = (FEED_DELAYED + ".* replied: ERR unknown command 'xadd-records'",)
-# A node that is removed from its cluster becomes a primary, and so ends its time under Redis.
-FEED_AFTER_REDIS = ("The change feed .* has a gap: a primary has not defined it",)
 OLD_PASSWORD = ("The shared configuration overrides requirepass",)
 # The operator configures one node after the other.
 NEW_FEED = ("The primary has the change feed .*, but this replica does not",

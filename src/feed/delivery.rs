@@ -115,6 +115,12 @@ fn declare(executor: &mut Executor) -> bool {
                 (it.is_declared, it.is_interrupted) = (is_defined, false);
             });
             continue;
+        } else if is_defined
+            && outboxes.with(stream.db, &stream.key, |it| it.is_interrupted)
+            && matches!(route(executor, &stream.key), Route::NoOwner)
+        {
+            // The gap waits for a stream, which a node that has left its cluster never gets.
+            continue;
         } else if !executor.spin_latch(key_slot(&stream.key)) {
             return false;
         }
@@ -163,8 +169,8 @@ fn resume(executor: &mut Executor, stream: &StreamName) -> bool {
 /// without it.
 fn suspend(server: &Server, stream: &StreamName) -> bool {
     server.engine.store.outboxes.with(stream.db, &stream.key, |outbox| {
+        outbox.is_interrupted = true;
         if outbox.is_missing || !outbox.was_defined {
-            outbox.is_interrupted = true;
             tracing::warn!(
                 "This primary does not define the change feed {stream}, and reports no changes"
             );

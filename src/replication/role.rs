@@ -66,7 +66,7 @@ pub fn become_primary(server: &Server, log: &mut PendingWrites) -> bool {
 
 /// Notes that the primary is Redis or Valkey, which report no changes to the feeds.
 pub(super) fn interrupt_feeds(server: &Server) {
-    if !server.engine.store.outboxes.interrupt() {
+    if !server.engine.store.outboxes.interrupt(|_| true) {
         return;
     }
     // The replicas of this server cannot tell from the log, but they can from a snapshot.

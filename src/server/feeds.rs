@@ -47,6 +47,15 @@ impl Server {
         }
     }
 
+    /// Notes that the settings have changed. A feed that this primary has lost misses changes, even
+    /// if it is defined again before the log says so.
+    pub fn interrupt_removed_feeds(&self) {
+        if !self.replication.is_replica() {
+            let feeds = &self.config.change_feed;
+            self.engine.store.outboxes.interrupt(|it| !feeds.has_stream(it.db, &it.key));
+        }
+    }
+
     /// Fails if a feed is defined in a cluster. Moving keys one by one would report them as deleted,
     /// and would not keep their entries in order.
     pub fn check_no_cluster_feed(&self, operation: &str) -> CommandResult {

@@ -112,7 +112,7 @@ class Cluster(Deployment):
 
     @task("moving", errors=FAILOVER,
           warnings=(*logs.CLUSTER_NODE_DOWN, *logs.REMOVED, *logs.SHUTDOWN, *logs.REDIS_REPLICA,
-                    *logs.FEED_ON_REDIS, *logs.FEED_AFTER_REDIS))
+                    *logs.FEED_ON_REDIS))
     def migrate_to_redis(self) -> None:
         self.remove_newer_applications()
         # A Redis cluster has only database 0.

@@ -139,6 +139,7 @@ fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         other => CommandError::text(other.to_string()),
     })?;
     apply_cluster_settings(cx.server);
+    cx.server.interrupt_removed_feeds();
     cx.reply.ok();
     Ok(())
 }

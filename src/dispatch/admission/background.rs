@@ -39,8 +39,9 @@ impl BackgroundWriter {
             | when(R::NO_LEASE, &|| server.data_admission() != Admission::Run)
             | when(R::FEW_COPIES, &|| server.strong().is_some_and(|it| it.lacks_copies()))
             | when(R::RECOVERY, &|| {
-                !server.replication.is_enabled()
-                    || server.cluster.iter().any(|cluster| cluster.read(|it| it.is_recovering()))
+                server.cluster.iter().any(|cluster| {
+                    !server.replication.is_enabled() || cluster.read(|it| it.is_recovering())
+                })
             })
     }
 

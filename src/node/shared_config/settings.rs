@@ -54,6 +54,7 @@ impl SharedSettings {
             }
         }
         apply_cluster_settings(server);
+        server.interrupt_removed_feeds();
     }
 
     fn differences(&self, server: &Server) -> impl Iterator<Item = &(&'static str, Blob)> {

@@ -582,7 +582,7 @@ impl<'a> Replayer<'a> {
     fn update_outboxes(&mut self, messages: &[Vec<u8>]) {
         let outboxes = &self.server.engine.store.outboxes;
         if std::mem::take(&mut self.has_foreign_commands) {
-            outboxes.interrupt();
+            outboxes.interrupt(|_| true);
         }
         outboxes.replay(messages.iter().map(Vec::as_slice));
     }

@@ -166,6 +166,24 @@ fn feed_that_is_defined_again_starts_with_a_gap() {
 }
 
 #[test]
+fn feed_that_is_removed_at_run_time_returns_with_a_gap() {
+    for waits_for_log in [false, true] {
+        let server = Server::start(FEED);
+        start_consumer(&server);
+        let client = &mut server.client();
+        assert_eq!(define(client, ""), "+OK");
+        run(client, "SET k unreported");
+        if waits_for_log {
+            wait_until("the removal is logged", || !call(client, "INFO feeds").contains("feed_0"));
+        }
+        assert_eq!(define(client, "feed"), "+OK");
+        assert_unread(&server, &["undefined"], &format!("{waits_for_log}"));
+        assert_eq!(define(client, "feed maxlen=100"), "+OK");
+        assert_unread(&server, &[], "a changed definition");
+    }
+}
+
+#[test]
 fn new_feed_on_existing_data_has_no_gap() {
     for persistence in [RDB, AOF] {
         let mut server = Server::start(persistence);

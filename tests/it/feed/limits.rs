@@ -73,7 +73,7 @@ fn each_loss_is_followed_by_a_gap_that_the_group_has_not_read() {
     assert_eq!(summarize(&entries(client)), ["8", "9", "10", "trimmed"], "it had read the first");
     write(client, 4);
     assert_eq!(summarize(&entries(client)), ["12", "13", "14", "trimmed"], "a gap was trimmed");
-    run(client, "CONFIG SET change-feed other; XTRIM feed MAXLEN 0; SET n 0");
+    run(client, "XTRIM feed MAXLEN 0");
     run(client, "XADD feed * a 1; XADD feed * a 2; XADD feed * a 3");
     super::define(client, "feed maxlen=2");
     wait_until("the cron applies a lower limit", || call(client, "XLEN feed") == ":2");

@@ -215,12 +215,12 @@ impl Outboxes {
         self.apply(&mut state, messages, 0);
     }
 
-    /// Notes that the next changes come from Redis or Valkey, which capture none. Returns `true` if
-    /// some feed is declared.
-    pub fn interrupt(&self) -> bool {
+    /// Notes that the next changes are not captured for the streams that `is_affected` accepts.
+    /// Returns `true` if the feed of one is declared.
+    pub fn interrupt(&self, is_affected: impl Fn(&StreamName) -> bool) -> bool {
         let outboxes = &mut self.state.lock().outboxes;
-        outboxes.iter_mut().for_each(|it| it.is_interrupted |= it.is_declared);
-        outboxes.iter().any(|it| it.is_declared)
+        let affected = outboxes.iter_mut().filter(|it| it.is_declared && is_affected(&it.stream));
+        affected.map(|it| it.is_interrupted = true).count() > 0
     }
 
     /// Returns the markers, and the records of the slots that `is_wanted` accepts.
