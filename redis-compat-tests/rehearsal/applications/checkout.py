@@ -63,6 +63,8 @@ class Checkout(Application):
             require(time.time() < deadline, f"the feed lacks {sorted(self.copy.awaited)[:5]}")
             consume()
         for key in sorted(self.keys):
+            # Reading thousands of keys takes time in which nothing consumes the feed.
+            deadline = time.time() + WAIT_SECONDS / 2
             while not self.copy.agrees(key, value := self.read_key(key)):
                 require(time.time() < deadline,
                         f"{key} is {value}, but {self.copy.values.get(key)} in the copy")
