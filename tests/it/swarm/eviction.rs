@@ -194,6 +194,8 @@ pub(super) fn check_full_cache(plan: &Plan, deployment: &mut Deployment<'_>, rng
         }
     }
     expect_ok(port, "CONFIG SET maxmemory 0");
+    // A digest stops the workers, so polling it would starve the snapshot of a slow server.
+    wait_until("the replica is linked", || info(replica.port, "master_link_status") == "up");
     let digest = |port| call_once(port, "DEBUG DIGEST").expect("the server runs");
     wait_until("the replica has the same keys", || digest(replica.port) == digest(port));
 }
