@@ -16,6 +16,8 @@ DESCRIPTIONS = {
     "evicting SET record": "Writing JSON strings to a full cache",
     "evicting SET random": "Writing incompressible strings to a full cache",
     "Cache-aside of cities as JSON strings": "A full cache of compressed JSON strings",
+    "replica SET": "Pipelined writes with a replica",
+    "PUBLISH to 1": "Publishing to one subscriber",
     "replica SET WAIT": "Confirming each write with `WAIT`",
     "GET, depth 1": "`GET` without pipelining",
     "GET 1000 KB": "Reading 1 MB values",
