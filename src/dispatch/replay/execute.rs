@@ -151,8 +151,8 @@ impl Executor {
                 break;
             }
             let data = shards.data(&self.held, shard);
-            if data.waiters.has_waiters(key.hash) {
-                // Serving the blocked client may need other shards.
+            if batch.source != ReplaySource::File && data.waiters.has_waiters(key.hash) {
+                // Serving the blocked client may need other shards. A load serves no one.
                 break;
             }
             data.db(entry.db).prefetch_table(key.slot);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::support::commands::{assert_replies, call, info, start};
+use crate::support::commands::{assert_replies, call, info, start, wait_for_blocked};
 use crate::support::{AS_VALKEY, Client, Reply, Server, valkey, wait_until};
 
 /// A temporary data directory that outlives the servers that use it.
@@ -829,6 +829,18 @@ fn reloading_does_not_log_keyspace_wide_commands_again() {
         assert_replies(client, &lines.map(|line| (line, "+OK")));
         assert_eq!(call(client, "EXISTS a"), ":1", "{line}");
     }
+}
+
+/// Regression test: the load waited forever for the key of the blocked client.
+#[test]
+fn reloading_does_not_serve_a_blocked_client_an_element_that_was_popped() {
+    let server = start(&["--appendonly", "yes"]);
+    let (client, waiter) = (&mut server.client(), &mut server.client());
+    assert_replies(client, &[("RPUSH jobs done", ":1"), ("LPOP jobs", "\"done\"")]);
+    waiter.send(&["BLPOP", "jobs", "0"]).unwrap();
+    wait_for_blocked(client, "1");
+    assert_replies(client, &[("DEBUG LOADAOF", "+OK"), ("RPUSH jobs new", ":1")]);
+    assert_eq!(waiter.read().unwrap().to_string(), r#"["jobs", "new"]"#);
 }
 
 /// Regression test: a subscriber that reconnected during a restart received old messages again.

@@ -249,6 +249,10 @@ impl Keyspace<'_> {
 
     /// Queues a key so that its blocked clients are served after the current command.
     pub(crate) fn signal_ready(&mut self, db: u16, key: &Key<'_>) {
+        // A later command of the file may take the element that a client would be served.
+        if self.effects.log.is_loading {
+            return;
+        }
         let shard = self.shard_for_key_mut(key);
         if !shard.waiters.has_waiters(key.hash) {
             return;
