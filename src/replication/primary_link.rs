@@ -1,5 +1,6 @@
 //! The replica's side of a replication link: handshake, PSYNC, full sync and reconnection.
 
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,6 +42,9 @@ const QUEUED_CHUNKS_MAX: usize = 64;
 
 /// The interval between the newlines sent to the primary while a snapshot is loading.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// While attempts to connect keep failing for one reason, only one in this interval is logged.
+const REPEATED_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often a link that may not connect yet checks again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -98,8 +102,13 @@ pub(super) fn repl_timeout(server: &Server) -> Duration {
 /// Replicates a primary, reconnecting as needed, until the primary changes.
 pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port: u16) {
     let (needs_full_sync, has_sent_failover) = (false, false);
-    let mut link =
-        PrimaryLink { server: server.clone(), generation, needs_full_sync, has_sent_failover };
+    let mut link = PrimaryLink {
+        server: server.clone(),
+        generation,
+        needs_full_sync,
+        has_sent_failover,
+        logged_failure: None,
+    };
     let mut failed_syncs = 0;
     loop {
         let started = Instant::now();
@@ -111,6 +120,9 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
         let is_failed_sync = is_failed_sync(&server, &error);
         if was_up && (!is_failed_sync || started.elapsed() >= STABLE_AFTER) {
             failed_syncs = 0;
+        }
+        if was_up {
+            link.logged_failure = None;
         }
         failed_syncs += u32::from(is_failed_sync);
         link.set_state(LinkState::Connect);
@@ -152,7 +164,8 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
                 tracing::warn!("Connection with primary lost: {error}");
                 continue;
             }
-            _ => tracing::warn!("Error condition on socket for SYNC: {error}"),
+            _ if is_failed_sync => tracing::warn!("Error condition on socket for SYNC: {error}"),
+            _ => link.log_failed_attempt(&error),
         }
         if is_failed_sync {
             let delay = backoff::delay_after(failed_syncs);
@@ -187,6 +200,8 @@ struct PrimaryLink {
     needs_full_sync: bool,
     /// PSYNC FAILOVER has been sent.
     has_sent_failover: bool,
+    /// When a failed attempt was last logged, and its error.
+    logged_failure: Option<(Instant, String)>,
 }
 
 /// The primary's reply to PSYNC.
@@ -204,6 +219,27 @@ impl PrimaryLink {
 
     fn record_received(&self, bytes: usize) {
         record_received(&self.server, self.generation, bytes);
+    }
+
+    /// Returns `true` while the attempts only repeat one that was logged a moment ago.
+    fn is_repeating(&self) -> bool {
+        self.logged_failure.as_ref().is_some_and(|(at, _)| at.elapsed() < REPEATED_LOG_INTERVAL)
+    }
+
+    fn log_step(&self, step: impl Display) {
+        match self.is_repeating() {
+            true => tracing::debug!("{step}"),
+            false => tracing::info!("{step}"),
+        }
+    }
+
+    fn log_failed_attempt(&mut self, error: &LinkError) {
+        let text = error.to_string();
+        let is_same = self.logged_failure.as_ref().is_some_and(|(_, logged)| *logged == text);
+        if !is_same || !self.is_repeating() {
+            tracing::warn!("Error condition on socket for SYNC: {text}");
+            self.logged_failure = Some((Instant::now(), text));
+        }
     }
 
     /// Stays disconnected until `replica-on-unsupported-command` allows a way to continue. A
@@ -251,12 +287,12 @@ impl PrimaryLink {
         }
         self.set_state(LinkState::Connecting);
         self.server.replication.is_reading.store(true, Ordering::Relaxed);
-        tracing::info!("Connecting to PRIMARY {host}:{port}");
+        self.log_step(format_args!("Connecting to PRIMARY {host}:{port}"));
         let mut connection =
             connect(&self.server, (host, port), repl_timeout(&self.server)).await?;
         let server = self.server.clone();
         connection.follow_timeout(move || repl_timeout(&server));
-        tracing::info!("PRIMARY <-> REPLICA sync started");
+        self.log_step("PRIMARY <-> REPLICA sync started");
         self.set_state(LinkState::Handshake);
         let is_tsubame = self.handshake(&mut connection, (host, port)).await?;
         primary_settings::check(&self.server, &mut connection, is_tsubame).await?;
@@ -309,7 +345,7 @@ impl PrimaryLink {
         {
             return Err(LinkError::Rejected { command: "PING", answer: reply });
         }
-        tracing::info!("Primary replied to PING, replication can continue...");
+        self.log_step("Primary replied to PING, replication can continue...");
         match member_auth::is_used(&self.server) {
             true => self.log_in_as_member(connection, address).await?,
             false => self.authenticate(connection).await?,
@@ -496,7 +532,8 @@ impl PrimaryLink {
         let next = (self.server.engine.oplog.end() + 1).to_string();
         let mut request = vec!["PSYNC", "?", "-1"];
         if !self.needs_full_sync {
-            tracing::info!("Trying a partial resynchronization (request {}:{next}).", history.id);
+            let id = &history.id;
+            self.log_step(format!("Trying a partial resynchronization (request {id}:{next})."));
             request = vec!["PSYNC", history.id.as_str(), &next];
         }
         if self.server.replication.is_handing_over() {
