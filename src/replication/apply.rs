@@ -1,8 +1,8 @@
 //! Applies the replication stream on a replica.
 //!
-//! The stream is split into batches, never within a transaction. Each batch runs under the global
-//! barrier, and other workers help with a long one. Readers therefore always see a prefix of the
-//! primary's history, across all keys.
+//! The stream is split into batches, never within a transaction. A short batch runs under the
+//! latches of its keys. Any other runs under the global barrier, and other workers help with a long
+//! one. Readers therefore always see a prefix of the primary's history, across all keys.
 //!
 //! The link task queues batches for a worker ([`ApplyQueue`]) and keeps receiving while they are
 //! applied.
@@ -57,22 +57,6 @@ const ACK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often the link checks whether a pause has ended.
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A batch that is being applied.
-enum Work {
-    Received(RecordBatch),
-    /// The applier has been interrupted, usually for a task.
-    Started(Applier),
-}
-
-impl Work {
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Received(batch) => batch.bytes.len(),
-            Self::Started(applier) => applier.batch().block().bytes().len(),
-        }
-    }
-}
 
 /// The queue of batches between the link task and the worker that applies them.
 struct ApplyQueue {
@@ -149,7 +133,7 @@ impl ApplyQueue {
         let task = Task::sliced(move |executor| {
             let started = executor.ticks();
             loop {
-                next = next.take().or_else(|| this.pop(&mut client).map(Work::Received));
+                next = next.take().or_else(|| this.start(executor, &mut client));
                 let Some(primary_client) = &mut client else { return TaskProgress::Done };
                 match this.advance(executor, primary_client, &mut next) {
                     Err(stop) => return TaskProgress::Stopped(stop),
@@ -165,30 +149,35 @@ impl ApplyQueue {
         self.server.post(0, Message::from(task));
     }
 
-    /// Returns the next batch. If there is none, stores the client so that the next push schedules
-    /// a task.
-    fn pop(&self, client: &mut Option<Box<Client>>) -> Option<RecordBatch> {
+    /// Looks up the commands of the next batch. If there is none, stores the client so that the
+    /// next push schedules a task.
+    fn start(
+        self: &Arc<Self>,
+        executor: &mut Executor,
+        client: &mut Option<Box<Client>>,
+    ) -> Option<Applier> {
         let mut state = self.state.lock();
-        let batch = state.batches.pop_front();
-        if batch.is_none() {
+        let Some(batch) = state.batches.pop_front() else {
             state.client = client.take();
-        }
-        batch
+            return None;
+        };
+        drop(state);
+        Some(Applier::isolated(look_up(executor, client.as_mut()?, batch), self.clone()))
     }
 
     /// Takes the next step with a batch. `work` is empty after the last one.
     fn advance(
-        self: &Arc<Self>,
+        &self,
         executor: &mut Executor,
         client: &mut Client,
-        work: &mut Option<Work>,
+        work: &mut Option<Applier>,
     ) -> Result<Result<(), QueueEnd>, Stop> {
         if executor.must_wait_for_memory() || executor.must_delay_replay() {
             return Err(Stop::Retry);
         }
         executor.yield_to_woken_requests()?;
-        let bytes = work.as_ref().map_or(0, Work::bytes);
-        let result = executor.with_barrier(|executor| {
+        let Some(batch) = work.as_ref().map(|it| Arc::clone(it.batch())) else { return Ok(Ok(())) };
+        let result = executor.with_batch_isolated(&batch, |executor| {
             // DEBUG RELOAD and the final save would lose what is applied after their snapshot point.
             if executor.server.pause.is_active_for(PausePurpose::SaveOrLoad, executor.now_ms) {
                 return Err(Stop::Retry);
@@ -196,34 +185,29 @@ impl ApplyQueue {
             Ok(self.apply_batch(executor, client, work))
         })??;
         if work.is_none() {
-            self.record_applied(bytes, result.err());
+            self.record_applied(batch.block().bytes().len(), result.err());
         }
         Ok(result)
     }
 
     /// Applies a batch up to its next task, and appends the applied part to this server's log under
-    /// the same barrier. Empties `work` unless a part remains to be applied.
+    /// the same locks. Empties `work` unless a part remains to be applied.
     fn apply_batch(
-        self: &Arc<Self>,
+        &self,
         executor: &mut Executor,
         client: &mut Client,
-        work: &mut Option<Work>,
+        work: &mut Option<Applier>,
     ) -> Result<(), QueueEnd> {
-        // A change of the primary needs the barrier, which waits for a task too.
+        // A change of the primary needs the barrier, which waits for latches and for a task.
         let replication = &self.server.replication;
-        let mut applier = match work.take().filter(|_| replication.is_current(self.generation)) {
-            None => return Err(QueueEnd::Replaced),
-            Some(Work::Received(batch)) => {
-                Applier::with_barrier(look_up(executor, client, batch), self.clone())
-            }
-            Some(Work::Started(applier)) => applier,
-        };
+        let applier = work.take().filter(|_| replication.is_current(self.generation));
+        let mut applier = applier.ok_or(QueueEnd::Replaced)?;
         let progress = applier.run(executor, client);
         let offset = self.server.engine.oplog.end();
         replication.record_applied(offset);
         let failure = match progress {
             ApplyProgress::Interrupted | ApplyProgress::Stopped(_) => {
-                *work = Some(Work::Started(applier));
+                *work = Some(applier);
                 return Ok(());
             }
             ApplyProgress::Done => None,
@@ -350,7 +334,7 @@ struct AckRequests {
     wants_fsync: bool,
 }
 
-/// Removes the batch for one acquisition of the barrier from the input.
+/// Removes the batch for one locked section from the input.
 fn next_batch(
     decoder: &mut UnitDecoder,
     acks: &mut AckRequests,

@@ -34,7 +34,7 @@ enum Isolation {
     /// the remaining entries in ascending order.
     Latches(std::vec::IntoIter<usize>),
     /// Clients see a prefix of the units, which is also what the log has received.
-    Barrier(Arc<dyn ReplicatedLog>),
+    Prefix(Arc<dyn ReplicatedLog>),
 }
 
 /// Receives the progress of an [`Applier`] before any client can see it.
@@ -86,9 +86,9 @@ impl Applier {
         Self::new(batch, Isolation::Latches(indexes.into_iter()))
     }
 
-    /// Creates an applier that must run under the global barrier.
-    pub fn with_barrier(batch: Arc<ReplayBatch>, log: Arc<dyn ReplicatedLog>) -> Self {
-        Self::new(batch, Isolation::Barrier(log))
+    /// Creates an applier that must run within [`Executor::with_batch_isolated`].
+    pub fn isolated(batch: Arc<ReplayBatch>, log: Arc<dyn ReplicatedLog>) -> Self {
+        Self::new(batch, Isolation::Prefix(log))
     }
 
     fn new(batch: Arc<ReplayBatch>, isolation: Isolation) -> Self {
@@ -96,7 +96,7 @@ impl Applier {
         Self { batch, isolation, next: 0, applied, task: None, task_error: None }
     }
 
-    pub fn batch(&self) -> &ReplayBatch {
+    pub fn batch(&self) -> &Arc<ReplayBatch> {
         &self.batch
     }
 
@@ -192,7 +192,10 @@ impl Applier {
                         })
                     }
                 }
-                Isolation::Barrier(_) => {
+                Isolation::Prefix(_) if !executor.effects.locks.covers_keyspace => {
+                    executor.replay_latched_batch(client, &self.batch, self.next)
+                }
+                Isolation::Prefix(_) => {
                     let Some(end) = self.prepare_units(executor, first) else {
                         return Ok(ControlFlow::Break(()));
                     };
@@ -250,7 +253,7 @@ impl Applier {
         if end.byte <= self.applied.byte {
             return;
         }
-        if let Isolation::Barrier(log) = &self.isolation {
+        if let Isolation::Prefix(log) = &self.isolation {
             log.applied(executor, &self.batch, self.applied.byte..end.byte, end.db);
         }
         self.applied = end;
@@ -266,7 +269,7 @@ impl Applier {
         first: usize,
     ) -> Result<bool, Stop> {
         let (batch, next) = (Arc::clone(&self.batch), self.next);
-        let Isolation::Barrier(log) = &self.isolation else {
+        let Isolation::Prefix(log) = &self.isolation else {
             // The following entries of a file may belong to other workers.
             let count = if batch.source == ReplaySource::File { 1 } else { WINDOW_MAX };
             let task =

@@ -310,6 +310,14 @@ impl ReplayBatch {
     /// Records a unit that readers must see either completely or not at all.
     fn end_isolated_unit(&mut self, start: Boundary, mut end: Boundary) {
         let entries = &mut self.entries[start.index..];
+        if let [entry @ Entry { key: Some(_), .. }] = entries
+            && entry.command().is_some_and(|it| !it.spec.is_irreversible)
+        {
+            // Most units are one command with one key, which needs no preparation.
+            end.allows_task = entry.locks_only_keys();
+            entry.allows_task = end.allows_task;
+            return self.boundaries.push(end);
+        }
         let mut need = entries.iter().filter_map(|entry| Need::of(entry.command()?)).max();
         end.allows_task =
             need != Some(Need::LogFirst) && entries.iter().all(Entry::locks_only_keys);

@@ -205,6 +205,7 @@ impl Executor {
             tiering::read_on_worker(self, client);
         }
         let (mut out, mut result) = (Vec::new(), Ok(()));
+        let mut clock = self.ticks();
         for index in window {
             let entry = &batch.entries[index];
             let command = entry.command().expect("only a command has a key");
@@ -214,7 +215,7 @@ impl Executor {
             let args = &batch.args(entry);
             let call = &mut Call::new(self, client, command, args, &mut out, Origin::Replay);
             call.allow_offload(allows_task && entry.allows_task);
-            if let Err(error) = replay_locked(call, batch, entry) {
+            if let Err(error) = replay_locked(call, batch, entry, &mut clock) {
                 result = Err((index, error));
                 break;
             }
@@ -249,27 +250,30 @@ impl Executor {
         call.allow_offload(allows_task && entry.allows_task);
         routing::load_keys(call);
         let executor = &mut *call.executor;
+        let mut clock = executor.ticks();
         match command.spec.run {
             Run::OnShard(_) | Run::Local(_) => executor.begin_key_section()?,
             Run::Exclusive(_) => executor.begin_exclusive_section(KeyspaceAccess::Values)?,
             // The other commands take their own locks.
             _ => {
-                let result = replay_locked(call, batch, entry);
+                let result = replay_locked(call, batch, entry, &mut clock);
                 self.transaction.reset();
                 return result;
             }
         }
-        let result = replay_locked(call, batch, entry);
+        let result = replay_locked(call, batch, entry, &mut clock);
         self.end_section();
         result
     }
 }
 
 /// Replays a command whose declared locks are held, records the call and discards the reply.
+/// `clock` holds the current tick, and advances to the end of the command.
 fn replay_locked(
     call: &mut Call<'_>,
     batch: &ReplayBatch,
     entry: &Entry,
+    clock: &mut u64,
 ) -> Result<(), ReplayError> {
     if call.cost != Cost::Ignored
         && tiering::is_needed(&call.executor.keyspace(call.client.db), call.command, call.args)
@@ -279,7 +283,7 @@ fn replay_locked(
     if batch.source == ReplaySource::File {
         call.client.info.is_tsubame.store(entry.provenance.is_own, Ordering::Relaxed);
     }
-    let (start, changes) = (call.executor.ticks(), call.executor.stats.dirty.get());
+    let (start, changes) = (*clock, call.executor.stats.dirty.get());
     let result = match call.run_handler(start) {
         // The barrier does not wait for `MIGRATE`.
         Err(CommandError::Stop(Stop::Lock(_))) if batch.source == ReplaySource::Primary => {
@@ -287,7 +291,8 @@ fn replay_locked(
         }
         result => result,
     };
-    finish(call, (batch, entry), (result, call.executor.ticks().wrapping_sub(start)), changes)
+    *clock = call.executor.ticks();
+    finish(call, (batch, entry), (result, clock.wrapping_sub(start)), changes)
 }
 
 /// Records a call with its result and duration, and discards its reply. `changes` is this worker's

@@ -9,6 +9,7 @@
 mod applier;
 mod batch;
 mod execute;
+mod isolation;
 mod parallel;
 mod task;
 mod verdict;

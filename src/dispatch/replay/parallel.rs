@@ -21,7 +21,7 @@ use crate::server::command::{Flags, Group};
 use crate::session::{ClientFlags, ClientInfo, Message};
 
 /// Number of commands that justify the cost of waking one more worker.
-const COMMANDS_PER_HELPER_MIN: usize = 128;
+const COMMANDS_PER_HELPER_MIN: usize = 192;
 
 /// The [parts](ReplayBatch::partition) of a run, which the workers claim one by one.
 #[derive(Debug)]
@@ -54,26 +54,27 @@ impl Executor {
         if self.server.worker_count() == 1 || range.len() < 2 * COMMANDS_PER_HELPER_MIN {
             return range.start..range.start;
         }
-        let has_tier = self.server.engine.store.is_tiered();
-        let is_cheap = |entry: &&Entry| {
-            let Some(command) = entry.command().filter(|it| !it.spec.is_bulk) else { return false };
-            let Some((shard, key)) = entry.key else { return false };
-            let is_constant =
-                command.flags.intersects(Flags::FAST) || command.spec.group == Group::String;
-            if is_constant && !has_tier {
-                return true;
+        let entries = batch.entries[range.clone()].iter();
+        range.start..range.start + entries.take_while(|entry| self.is_cheap(batch, entry)).count()
+    }
+
+    /// Returns `true` for a single-key command that is not expensive and needs no read. Its shard
+    /// must be held.
+    pub(super) fn is_cheap(&mut self, batch: &ReplayBatch, entry: &Entry) -> bool {
+        let Some(command) = entry.command().filter(|it| !it.spec.is_bulk) else { return false };
+        let Some((shard, key)) = entry.key else { return false };
+        let is_constant =
+            command.flags.intersects(Flags::FAST) || command.spec.group == Group::String;
+        if is_constant && !self.store().is_tiered() {
+            return true;
+        }
+        let data = self.server.engine.store.shards.data(&self.held, shard);
+        match data.db(entry.db).find_hash(key.slot, key.hash) {
+            Some(found) if found.is_stub() => {
+                !tiering::is_needed(&self.keyspace(entry.db), command, &batch.args(entry))
             }
-            let data = self.server.engine.store.shards.data(&self.held, shard);
-            match data.db(entry.db).find_hash(key.slot, key.hash) {
-                Some(found) if found.is_stub() => {
-                    !tiering::is_needed(&self.keyspace(entry.db), command, &batch.args(entry))
-                }
-                found => {
-                    !found.is_some_and(|it| it.obj().is_some_and(IncrementalSnapshot::is_large))
-                }
-            }
-        };
-        range.start..range.start + batch.entries[range].iter().take_while(is_cheap).count()
+            found => !found.is_some_and(|it| it.obj().is_some_and(IncrementalSnapshot::is_large)),
+        }
     }
 
     /// Replays a [run](Self::parallel_run), unless it is too short for a second worker. If a

@@ -3,7 +3,7 @@
 
 use rand::prelude::*;
 
-use crate::support::commands::{assert_replies, call, info, wait_for_blocked};
+use crate::support::commands::{assert_replies, barrier_count, call, info, wait_for_blocked};
 use crate::support::{Client, Reply, Server, encode};
 
 const OPTIONS: &[&str] = &["--threads", "4", "--databases", "20", "--enable-debug-command", "yes"];
@@ -31,13 +31,6 @@ fn random_line(rng: &mut StdRng, lines: &str) -> String {
         word => word.to_owned(),
     });
     Vec::from_iter(words).join(" ")
-}
-
-fn barrier_count(client: &mut Client) -> u64 {
-    let Reply::Bulk(text) = client.call(&["INFO", "threads"]) else { panic!("INFO has failed") };
-    let text = String::from_utf8_lossy(&text);
-    let counts = text.split(',').filter_map(|it| it.strip_prefix("barrier_acquisitions="));
-    counts.map(|it| it.parse::<u64>().expect("a number")).sum()
 }
 
 #[test]

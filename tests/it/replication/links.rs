@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::cluster::failover::kill;
-use crate::support::commands::assert_replies;
+use crate::support::commands::{assert_replies, barrier_count};
 use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode, valkey, wait_until};
 
 pub(crate) const OPTIONS: &[&str] =
@@ -479,6 +479,46 @@ fn replica_reads_see_consistent_states_of_the_primary() {
     assert_eq!(digest(&replica), digest(&primary));
 }
 
+/// Readers of a replica see whole transactions, although it stops none of its other workers.
+#[test]
+fn replica_applies_short_batches_without_the_barrier() {
+    const ROUNDS: u64 = 300;
+    let (primary, replica) = (start("1"), start("2"));
+    replicaof(&replica, &primary);
+    wait_for(&replica, &primary);
+    let mut waiter = replica.client();
+    waiter.send(&["XREAD", "BLOCK", "0", "STREAMS", "log", "$"]).expect("the replica runs");
+    wait_until("the client blocks", || info(&mut replica.client(), "blocked_clients") == "1");
+    let barriers_before = barrier_count(&mut replica.client());
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        for _ in 0..2 {
+            scope.spawn(|| {
+                let mut reader = replica.client();
+                while !is_done.load(Ordering::Relaxed) {
+                    let Reply::Array(values) = reader.call(&["MGET", "a", "b"]) else { panic!() };
+                    assert_eq!(values[0], values[1]);
+                }
+            });
+        }
+        let (mut writer, mut reader) = (primary.client(), replica.client());
+        let script = "redis.call('INCR', 'a') redis.call('XADD', 'log', '*', 'n', ARGV[1]) \
+            redis.call('SET', ARGV[1], '') return redis.call('INCR', 'b')";
+        let key_counts = Vec::from_iter((1..=ROUNDS).map(|round| {
+            writer.call(&["EVAL", script, "0", &round.to_string()]);
+            writer.call(&["WAIT", "1", "0"]);
+            reader.call(&["DBSIZE"])
+        }));
+        is_done.store(true, Ordering::Relaxed);
+        assert_eq!(key_counts, Vec::from_iter((4..).take(ROUNDS as usize).map(Reply::Int)));
+    });
+    let barriers = barrier_count(&mut replica.client()) - barriers_before;
+    assert!(barriers < ROUNDS / 2, "{barriers}");
+    let served = waiter.read().expect("the blocked client is served").to_string();
+    assert!(served.ends_with("[\"n\", \"1\"]]]]]"), "{served}");
+    assert_same_data(&primary, &replica);
+}
+
 /// A snapshot that finishes loading after REPLICAOF NO ONE does not replace the data written since.
 #[test]
 fn late_snapshot_does_not_overwrite_a_promoted_replica() {
@@ -769,7 +809,7 @@ fn other_expensive_commands_let_readers_of_a_replica_continue() {
     );
     let union = "ZUNIONSTORE union 2 large large";
     check_readers_continue("1", 0, &["MULTI", "PUBLISH a b", union, "RENAME union new", "EXEC"]);
-    check_readers_continue("2", 300, &["ZREMRANGEBYRANK large 1 -1"]);
+    check_readers_continue("2", 400, &["ZREMRANGEBYRANK large 1 -1"]);
 }
 
 /// Returns how often the `replication` thread of a server has gone to sleep.

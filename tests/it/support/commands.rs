@@ -47,3 +47,11 @@ pub(crate) fn without_script_name(reply: impl ToString) -> String {
     let (text, position) = parts.unwrap_or_else(|| panic!("the reply names no script: {reply}"));
     format!("{text} script: {position}")
 }
+
+/// Returns how often the workers have taken the global barrier.
+pub(crate) fn barrier_count(client: &mut Client) -> u64 {
+    let Reply::Bulk(text) = client.call(&["INFO", "threads"]) else { panic!("INFO has failed") };
+    let text = String::from_utf8_lossy(&text);
+    let counts = text.split(',').filter_map(|it| it.strip_prefix("barrier_acquisitions="));
+    counts.map(|it| it.parse::<u64>().expect("a number")).sum()
+}

@@ -82,6 +82,9 @@ impl Record {
     }
 }
 
+/// The most spans or records for which a decoder reserves room in advance.
+const RESERVED_ITEMS_MAX: usize = 2048;
+
 /// Consecutive records, with their bytes and the spans of their arguments.
 #[derive(Debug, Default)]
 pub struct RecordBatch {
@@ -203,6 +206,9 @@ impl LogDecoder {
         };
         let spans = split_front(&mut self.spans, span_count as usize);
         let records = split_front(&mut self.records, count);
+        // The next batch is probably as long, so its lists need not grow step by step.
+        self.spans.reserve(spans.len().min(RESERVED_ITEMS_MAX));
+        self.records.reserve(records.len().min(RESERVED_ITEMS_MAX));
         for span in &mut self.spans {
             *span = Span { start: span.start - len, end: span.end - len };
         }

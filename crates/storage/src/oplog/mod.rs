@@ -38,7 +38,7 @@ pub use pending::{ChangeScope, CommandBuilder, PendingWrites, Savepoint, write_c
 pub use reader::Reader;
 pub use unit::{BatchLimits, Unit, UnitDecoder};
 
-use reader::ReaderState;
+use reader::{CLOSE_CHUNK_BYTES_MIN, ReaderState};
 use spill::Chunk;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::SpillWriter;
@@ -251,9 +251,15 @@ impl Oplog {
     /// new end offset.
     pub fn append_raw(&self, bytes: &[u8]) -> u64 {
         let mut tail = self.tail.lock();
-        for part in bytes.chunks(LARGE_RECORD_BYTES) {
-            tail.reserve(part.len());
-            tail.open_chunk.extend_from_slice(part);
+        for part in bytes.chunks(CHUNK_BYTES) {
+            if part.len() < CLOSE_CHUNK_BYTES_MIN {
+                tail.reserve(part.len());
+                tail.open_chunk.extend_from_slice(part);
+            } else {
+                // The next reader would close the chunk, and shrink it to this size.
+                tail.close_chunk();
+                tail.add_chunk(part.to_vec(), 0);
+            }
         }
         self.publish(&tail)
     }

@@ -11,7 +11,7 @@ use super::spill::Chunk;
 
 /// A reader copies from an open chunk smaller than this instead of closing it, which avoids many
 /// tiny chunks.
-const CLOSE_CHUNK_BYTES_MIN: usize = 16 * 1024;
+pub(super) const CLOSE_CHUNK_BYTES_MIN: usize = 16 * 1024;
 
 /// The state that a reader shares with the log.
 pub(super) struct ReaderState {
