@@ -663,8 +663,12 @@ impl Export {
     async fn wait_for_new_owner(&self) -> Result<(), ExportError> {
         let time_limit = self.server.config.cluster_manual_failover_timeout.get();
         let deadline = Instant::now() + time_limit.max(GOSSIP_TIMEOUT_MIN);
+        let has_target_failed = || {
+            let cluster = self.server.cluster.as_ref();
+            cluster.is_some_and(|it| it.read(|it| it.has_target_failed(&self.job.target)))
+        };
         while !self.have_slots_moved() {
-            if Instant::now() > deadline {
+            if Instant::now() > deadline || has_target_failed() {
                 return Err(ExportError::Unconfirmed);
             }
             tokio::time::sleep(Duration::from_millis(2)).await;

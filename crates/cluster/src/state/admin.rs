@@ -259,7 +259,9 @@ impl Cluster {
         self.current_epoch = self.max_epoch();
         self.take_next_epoch();
         tracing::info!("New configEpoch set to {}", self.current_epoch);
-        let (me, deadline) = (self.myself, self.now + self.settings.manual_failover_timeout);
+        // After either timeout, a higher epoch of the source means that it has revoked the grant.
+        let timeout = self.settings.manual_failover_timeout.min(self.settings.node_timeout);
+        let (me, deadline) = (self.myself, self.now + timeout);
         for slot in slots {
             let source = self.owner(slot);
             self.delete_slot(slot);

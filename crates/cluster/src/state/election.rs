@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use rand::Rng;
 
+use super::slots::UNANNOUNCED_EPOCHS_MAX;
 use super::{Authority, Cluster, FailoverBlocker, Output};
 use crate::NodeId;
 use crate::message::{Body, Header, MessageFlags, NodeFlags};
@@ -447,6 +448,10 @@ impl Cluster {
     }
 
     fn start_election(&mut self) {
+        // In a manual failover, the primary takes part or the operator accepts a loss.
+        if !self.is_manual_failover_ready() && self.is_listed(self.myself).is_some() {
+            self.current_epoch += UNANNOUNCED_EPOCHS_MAX;
+        }
         self.current_epoch += 1;
         let (now, epoch) = (self.now, self.current_epoch);
         if let Some(election) = &mut self.failover.election {

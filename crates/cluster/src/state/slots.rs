@@ -6,6 +6,11 @@ use crate::node::{Node, NodeKey};
 use crate::settings::Millis;
 use crate::{NodeId, SlotSet};
 
+/// A primary takes an epoch for each slot migration that it completes, and may be cut off before
+/// any other node hears of that. A node that replaces its claims skips this many epochs, so that it
+/// still wins when that primary returns.
+pub(super) const UNANNOUNCED_EPOCHS_MAX: u64 = 16;
+
 impl Cluster {
     /// Assigns an unassigned slot to a node. Returns `false` if the slot already has an owner.
     pub(super) fn add_slot(&mut self, key: NodeKey, slot: u16) -> bool {
@@ -113,6 +118,13 @@ impl Cluster {
         self.deferred.broadcast_pong = true;
     }
 
+    /// Returns `true` if the source of a migration must stop waiting for the claim of `target`, and
+    /// revoke the grant. The claim could otherwise arrive after a replica has replaced the target
+    /// without these slots.
+    pub fn has_target_failed(&self, target: &NodeId) -> bool {
+        self.find(target).is_none_or(|key| self.node(key).is_failing())
+    }
+
     /// Returns whether this node may resume serving `slots`, which it granted to `target` over a
     /// connection that it closed at `closed_at`. The caller repeats this until it returns `true` or
     /// the slots have moved.
@@ -147,9 +159,7 @@ impl Cluster {
         if self.nodes.values().any(|node| node.is_voting() && is_up(node) && !has_replied(node)) {
             return false;
         }
-        // The target may have claimed the slots in the next epoch without any node hearing of it.
-        // Skip that epoch, so that our claim wins.
-        self.current_epoch += 1;
+        self.current_epoch += UNANNOUNCED_EPOCHS_MAX;
         self.take_next_epoch();
         true
     }

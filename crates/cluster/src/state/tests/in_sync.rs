@@ -3,6 +3,7 @@
 use rand::Rng;
 
 use super::failover::{is_healthy, is_primary, with_replicas};
+use super::migration::Step;
 use super::{Simulation, with_seeds};
 use crate::state::FailoverMode;
 
@@ -112,6 +113,44 @@ fn no_single_fault_loses_an_acknowledged_write() {
             }
         });
     }
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "shown when the test fails")]
+fn no_single_fault_during_a_slot_migration_loses_an_acknowledged_write() {
+    with_seeds(6, |mut sim| {
+        let replicas = sim.rng.random_range(1..=2);
+        let mut sim = with_replicas(sim, replicas);
+        // The shard of the source or the target, and whether the fault hits its primary.
+        let victims = [(0, true), (0, false), (1, true), (1, false)];
+        let rounds = FAULTS.into_iter().flat_map(|fault| victims.map(|victim| (fault, victim)));
+        for (slot, (fault, (shard, hits_primary))) in (1..).zip(rounds) {
+            let find = |shard: usize, role: bool| {
+                let mut nodes = (shard..sim.nodes.len()).step_by(3);
+                nodes.find(|node| is_primary(&sim, *node) == role).unwrap()
+            };
+            let victim = find(shard, hits_primary);
+            let (source, target) = (find(0, true), find(1, true));
+            sim.start_migration(source, target, [slot, 0, 9000]);
+            let steps = [Step::Replicating, Step::Requested, Step::Granted, Step::Ended];
+            let step = steps[sim.rng.random_range(0..steps.len())];
+            while sim.migration.as_ref().unwrap().step < step {
+                sim.step();
+            }
+            (0..sim.rng.random_range(0..3) * 4).for_each(|_| sim.step());
+            println!("{fault:?} of node {victim} at {step:?} of slot {slot}, {source} to {target}");
+            run_with_fault(&mut sim, victim, fault);
+            sim.run_until(15 * NODE_TIMEOUT, |sim| {
+                let complete = (0..sim.nodes.len()).filter(|it| copies(sim, *it) == 1 + replicas);
+                is_healthy(sim)
+                    && complete.count() == 3
+                    && sim.migration.as_ref().unwrap().are_slots_served()
+            });
+            sim.run(2 * NODE_TIMEOUT);
+            let lost = sim.migration.as_ref().unwrap().lost_writes(&sim);
+            assert_eq!(lost.first(), None, "{} writes are lost", lost.len());
+        }
+    });
 }
 
 #[test]

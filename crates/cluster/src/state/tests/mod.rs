@@ -9,6 +9,7 @@ mod failures;
 mod formation;
 mod healing;
 mod in_sync;
+mod migration;
 mod restart;
 mod simulation;
 mod writes;

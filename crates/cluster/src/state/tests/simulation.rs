@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
+use super::migration::Migration;
 use super::writes::Writes;
 use crate::message::{Body, Message, NodeFlags};
 use crate::node::LinkId;
@@ -75,6 +76,7 @@ pub(super) struct Simulation {
     pub(super) drops_updates: bool,
     /// A primary has served without a write that its shard had acknowledged.
     pub(super) has_lost_writes: bool,
+    pub(super) migration: Option<Migration>,
     /// Nodes that receive messages but whose own messages are dropped.
     pub(super) muted: BTreeSet<usize>,
     /// Each new node announces a hostname of its own.
@@ -102,6 +104,7 @@ impl Simulation {
             blocked_directions: BTreeSet::new(),
             drops_updates: false,
             has_lost_writes: false,
+            migration: None,
             muted: BTreeSet::new(),
             has_hostnames: false,
             ends: BTreeMap::new(),
@@ -230,6 +233,7 @@ impl Simulation {
         let std::cmp::Reverse((at, _, event)) = self.queue.pop().expect("queue is not empty");
         self.now = at;
         self.handle_event(event);
+        self.advance_migration();
     }
 
     /// Runs until `done` returns `true`. Panics if that takes longer than `duration`.
@@ -445,7 +449,12 @@ impl Simulation {
         }
     }
 
-    fn is_partitioned(&self, a: usize, b: usize) -> bool {
+    /// Returns the node that the server of `node` replicates.
+    pub(super) fn primary_of(&self, node: usize) -> Option<usize> {
+        self.nodes[node].primary_port.map(|port| usize::from(port - PORT))
+    }
+
+    pub(super) fn is_partitioned(&self, a: usize, b: usize) -> bool {
         self.partition.contains(&a) != self.partition.contains(&b)
             || self.blocked_pairs.contains(&(a.min(b), a.max(b)))
     }
