@@ -1,21 +1,21 @@
 //! The cluster fault test: checks the durability guarantees of a cluster of real processes under
 //! faults.
 //!
-//! A seed determines a schedule. Three primaries have one replica each. Clients write and record
-//! the replies while slots migrate, manual failovers run and faults are injected one at a time.
-//! After each fault, once the cluster has healed, the stored data is compared with the recorded
-//! replies ([`checker`]).
+//! A seed determines a schedule. Three primaries have one or two replicas each. Clients write and
+//! record the replies while slots migrate, manual failovers run and faults are injected one at a
+//! time. After each fault, once the cluster has healed, it must have every acknowledged write
+//! ([`checker`]).
 //!
 //! `TSUBAME_FAULTS_SCHEDULES=200` runs 200 schedules of `TSUBAME_FAULTS_SECONDS` (default 20) each,
 //! starting at `TSUBAME_FAULTS_SEED`. Each schedule prints its seed. A failing schedule saves the
 //! logs of its nodes and prints their directory.
 
 mod checker;
+mod fault;
 pub(crate) mod network;
 mod nodes;
 mod writers;
 
-use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,11 +23,12 @@ use std::sync::{Mutex, RwLock};
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
-use rustix::process::Signal;
 
-use self::checker::{Counts, FailedNodes, FaultContext, check_list};
-use self::network::{CLIENTS, LinkState, NODES};
+use self::checker::{Counts, check_list};
+use self::fault::Fault;
+use self::network::LinkState;
 use self::nodes::{ClusterClient, Nodes, OpenSlot, Pair};
 use self::writers::{History, Workload, WriteKind, list_key};
 use crate::cluster::nodes::wait_for_cluster;
@@ -40,117 +41,11 @@ const TAGS: usize = 9;
 /// The `cluster-node-timeout` for long runs.
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A fault to inject into the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fault {
-    Nothing,
-    /// The node is killed and restarted.
-    Kill(usize),
-    Stop(usize),
-    /// The node's outgoing traffic, incoming traffic or both are held back.
-    Isolate {
-        node: usize,
-        can_send: bool,
-        can_receive: bool,
-        has_clients: bool,
-    },
-    /// All nodes of one shard are cut off from the rest. They stay together, because a replica on
-    /// the other side would replace a primary that still has another replica.
-    Partition([bool; NODES]),
-    /// The connections between two nodes break repeatedly.
-    Disconnect(Pair),
-    /// A replica restarts and resynchronizes over a slow link.
-    Resync(Pair),
-}
-
-impl Fault {
-    fn random(rng: &mut StdRng, pairs: &[Pair]) -> Self {
-        let pair = pairs[rng.random_range(0..pairs.len())];
-        let node = if rng.random_ratio(3, 4) { pair.0 } else { pair.1 };
-        match rng.random_range(0..12) {
-            0 => Self::Nothing,
-            1..4 => Self::Kill(node),
-            4..6 => Self::Stop(node),
-            6..9 => {
-                let (can_send, can_receive) =
-                    [(false, false), (true, false), (false, true)][rng.random_range(0..3)];
-                Self::Isolate { node, can_send, can_receive, has_clients: rng.random() }
-            }
-            9 => Self::Partition(std::array::from_fn(|node| {
-                node == pair.0 || pairs.contains(&(pair.0, node))
-            })),
-            10 => Self::Disconnect(pair),
-            _ => Self::Resync(pair),
-        }
-    }
-
-    /// Returns the node that may lose acknowledged writes that were not yet replicated.
-    fn victim(self) -> Option<usize> {
-        match self {
-            Self::Kill(node) | Self::Stop(node) | Self::Isolate { node, .. } => Some(node),
-            // A manual failover may have promoted the replica by then.
-            Self::Resync((_, replica)) => Some(replica),
-            Self::Nothing | Self::Partition(_) | Self::Disconnect(_) => None,
-        }
-    }
-
-    /// Injects the fault, waits for a random time and ends it.
-    fn inject(self, nodes: &mut Nodes, timeout: Duration, rng: &mut StdRng) {
-        let time = timeout.mul_f64(rng.random_range(0.2..5.0));
-        let network = &nodes.network;
-        match self {
-            Self::Nothing => std::thread::sleep(time),
-            Self::Kill(node) => {
-                nodes.servers[node].kill();
-                std::thread::sleep(time);
-                nodes.start_again(node);
-            }
-            Self::Stop(node) => {
-                nodes.signal(node, Signal::STOP);
-                std::thread::sleep(time);
-                nodes.signal(node, Signal::CONT);
-            }
-            Self::Isolate { node, can_send, can_receive, has_clients } => {
-                network.set(LinkState::Held, |from, to| {
-                    let is_client = from == CLIENTS || to == CLIENTS;
-                    (from == node && !can_send || to == node && !can_receive)
-                        && !(is_client && has_clients)
-                });
-                std::thread::sleep(time);
-            }
-            Self::Partition(is_separated) => {
-                network.set(LinkState::Held, |from, to| {
-                    from != CLIENTS && to != CLIENTS && is_separated[from] != is_separated[to]
-                });
-                std::thread::sleep(time);
-            }
-            Self::Disconnect(pair) => {
-                for _ in 0..4 {
-                    let is_between = |from, to| (from, to) == pair || (to, from) == pair;
-                    network.set(LinkState::Cut, is_between);
-                    std::thread::sleep(time / 10);
-                    network.heal();
-                    std::thread::sleep(time / 10);
-                }
-            }
-            Self::Resync(pair) => {
-                nodes.servers[pair.1].kill();
-                network.set(LinkState::Slow, |from, to| (from, to) == pair);
-                nodes.start_again(pair.1);
-                std::thread::sleep(time);
-            }
-        }
-        nodes.network.heal();
-    }
-}
-
-/// Runs manual failovers and slot migrations one after another, until `is_done` is set. Uses only
-/// operations that lose no data when `victim` fails.
+/// Runs manual failovers and slot migrations one after another, until `is_done` is set.
 fn run_admin_commands(
     cluster: &ClusterClient,
     tags: &[String],
     pairs: &[Pair],
-    victim: Option<usize>,
     is_done: &AtomicBool,
     seed: u64,
 ) {
@@ -178,8 +73,6 @@ fn run_admin_commands(
                     format!("CLUSTER MIGRATESLOTS SLOTSRANGE {} {} NODE {id}", range.0, range.1);
                 cluster.call(owner, &command);
             }
-            // Keys moved by MIGRATE are lost if the target fails before its replica has them.
-            _ if Some(target) == victim => {}
             _ => {
                 let Some(owner) = cluster.owner(slot).filter(|owner| *owner != target) else {
                     continue;
@@ -200,16 +93,12 @@ const CHECK_RETRIES_MAX: usize = 3;
 
 /// Waits for the cluster to stabilize, then checks the data. The writers must be paused. Returns
 /// the current pairs of primary and replica.
-fn settle_and_check(
-    cluster: &ClusterClient,
-    workload: &Workload,
-    context: &FaultContext,
-) -> Result<Vec<Pair>, String> {
+fn settle_and_check(cluster: &ClusterClient, workload: &Workload) -> Result<Vec<Pair>, String> {
     let mut retries = 0;
     loop {
         let pairs =
             cluster.settle().map_err(|reason| format!("the cluster does not heal: {reason}"))?;
-        match check_data(cluster, workload, context) {
+        match check_data(cluster, workload) {
             Ok(violations) if violations.is_empty() => return Ok(pairs),
             Ok(violations) => return Err(violations),
             Err(_) if retries < CHECK_RETRIES_MAX => retries += 1,
@@ -220,11 +109,7 @@ fn settle_and_check(
 
 /// Returns a description of all violations, which is empty if there are none. Returns `Err` if some
 /// data cannot be read.
-fn check_data(
-    cluster: &ClusterClient,
-    workload: &Workload,
-    context: &FaultContext,
-) -> Result<String, String> {
+fn check_data(cluster: &ClusterClient, workload: &Workload) -> Result<String, String> {
     let mut violations = String::new();
     for tag in workload.tags {
         let Some(owner) = cluster.owner(tag_slot(tag)) else {
@@ -243,7 +128,7 @@ fn check_data(
                 transfers += if kind == WriteKind::Transfer { found.len() as i64 } else { 0 };
                 let mut history = history.lock().expect("no writer panicked");
                 let writes = history.entry((tag.clone(), kind)).or_default();
-                violations += &check_list(&name, &found, writes, context);
+                violations += &check_list(&name, &found, writes);
             }
         }
         let sums = format!("MGET {{{tag}}}:from {{{tag}}}:to {{{tag}}}:count");
@@ -264,16 +149,19 @@ fn check_data(
     Ok(violations)
 }
 
-/// Injects faults until the time is up, but at least one.
-fn run_schedule(seed: u64, timeout: Duration, time: Duration, faults_max: usize) {
+/// Injects each fault into a primary and into a replica, in random order. Starts none after `time`.
+fn run_schedule(seed: u64, replicas: usize, timeout: Duration, time: Duration) {
     let mut rng = StdRng::seed_from_u64(seed);
+    let mut faults =
+        Vec::from_iter(Fault::ALL.into_iter().flat_map(|it| [(it, true), (it, false)]));
+    faults.shuffle(&mut rng);
     let threads = ["1", "2"][rng.random_range(0..2)];
     let (appendonly, backlog) =
         (["no", "yes"][rng.random_range(0..2)], ["16kb", "10mb"][rng.random_range(0..2)]);
     let options =
         ["--threads", threads, "--appendonly", appendonly, "--repl-backlog-size", backlog];
-    println!("seed {seed}: {options:?}");
-    let mut nodes = Nodes::start(timeout, &options);
+    println!("seed {seed}: {replicas} replica(s), {options:?}");
+    let mut nodes = Nodes::start(replicas, timeout, &options);
     let cluster = nodes.cluster.clone();
     let tags: Vec<String> = (0..TAGS).map(|tag| format!("t{tag}")).collect();
     let mut pairs = cluster.settle().expect("the new cluster is stable");
@@ -281,7 +169,7 @@ fn run_schedule(seed: u64, timeout: Duration, time: Duration, faults_max: usize)
     let mut timeline = String::new();
     let histories: Vec<Mutex<History>> = (0..WRITERS).map(|_| Mutex::default()).collect();
     let workload = Workload {
-        ports: cluster.ports,
+        ports: &cluster.ports,
         tags: &tags,
         seed,
         histories,
@@ -295,15 +183,17 @@ fn run_schedule(seed: u64, timeout: Duration, time: Duration, faults_max: usize)
             scope.spawn(move || workload.run_writer(writer));
         }
         let mut failure = String::new();
-        while failure.is_empty() && number < faults_max && (number == 0 || started.elapsed() < time)
+        while failure.is_empty()
+            && started.elapsed() < time
+            && let Some((fault, hits_primary)) = faults.pop()
         {
             number += 1;
-            let fault = Fault::random(&mut rng, &pairs);
-            let has_admin_commands = fault == Fault::Nothing || rng.random_ratio(1, 3);
-            let round_started = Instant::now();
+            let pair = pairs[rng.random_range(0..pairs.len())];
+            let node = if hits_primary { pair.0 } else { pair.1 };
+            let has_admin_commands = rng.random_ratio(2, 3);
             let _ = writeln!(
                 timeline,
-                "{:?}: {fault:?}, admin commands: {has_admin_commands}",
+                "{:?}: {fault:?} of {node} in {pair:?}, admin commands: {has_admin_commands}",
                 started.elapsed()
             );
             let is_done = AtomicBool::new(false);
@@ -311,32 +201,17 @@ fn run_schedule(seed: u64, timeout: Duration, time: Duration, faults_max: usize)
                 if has_admin_commands {
                     let (cluster, tags, pairs, is_done, seed) =
                         (&cluster, &tags, &pairs, &is_done, rng.random());
-                    let victim = fault.victim();
-                    admin_scope.spawn(move || {
-                        run_admin_commands(cluster, tags, pairs, victim, is_done, seed)
-                    });
+                    admin_scope
+                        .spawn(move || run_admin_commands(cluster, tags, pairs, is_done, seed));
                 }
                 std::thread::sleep(Duration::from_millis(rng.random_range(0..400)));
-                fault.inject(&mut nodes, timeout, &mut rng);
+                fault.inject(&mut nodes, (node, &pairs), timeout, &mut rng);
                 std::thread::sleep(Duration::from_millis(rng.random_range(0..400)));
                 is_done.store(true, Ordering::Relaxed);
             });
             let _ = writeln!(timeline, "{:?}: fault ended", started.elapsed());
             let _guard = workload.pause.write().expect("no writer panicked");
-            if let Err(reason) = cluster.settle() {
-                failure = format!("the cluster does not heal: {reason}");
-                break;
-            }
-            let mut failed: FailedNodes = HashMap::new();
-            failed.extend(nodes.newly_failed_nodes().into_iter().map(|node| (node, round_started)));
-            failed.extend(fault.victim().map(|node| (node, round_started)));
-            let _ = writeln!(
-                timeline,
-                "{:?}: cluster is stable, failed nodes: {failed:?}",
-                started.elapsed()
-            );
-            let context = FaultContext { failed: &failed, has_moved_slots: has_admin_commands };
-            match settle_and_check(&cluster, &workload, &context) {
+            match settle_and_check(&cluster, &workload) {
                 Ok(healed) => pairs = healed,
                 Err(reason) => failure = reason,
             }
@@ -358,6 +233,7 @@ fn run_schedule(seed: u64, timeout: Duration, time: Duration, faults_max: usize)
         let first: Vec<&str> = failure.lines().take(10).collect();
         panic!("seed {seed}, logs are in {}\n{timeline}\n{}", dir.display(), first.join("\n"));
     }
+    assert!(counts.kept > 0, "seed {seed}: no write was acknowledged");
 }
 
 fn env_number(name: &str) -> Option<u64> {
@@ -367,19 +243,22 @@ fn env_number(name: &str) -> Option<u64> {
 
 #[test]
 #[ignore = "slow"]
-fn cluster_keeps_its_durability_guarantees_under_faults() {
+fn no_single_fault_loses_an_acknowledged_write() {
     let Some(schedules) = env_number("TSUBAME_FAULTS_SCHEDULES") else {
+        let seed = env_number("TSUBAME_FAULTS_SEED").unwrap_or(1);
         // The node timeout is long enough for a machine that also runs other tests.
-        for seed in [1, 3] {
-            run_schedule(seed, Duration::from_secs(2), Duration::ZERO, 1);
-        }
-        return;
+        let run = |replicas| run_schedule(seed, replicas, Duration::from_secs(2), Duration::MAX);
+        return std::thread::scope(|scope| {
+            scope.spawn(|| run(2));
+            run(1);
+        });
     };
     let seconds = env_number("TSUBAME_FAULTS_SECONDS").unwrap_or(20);
     let first = env_number("TSUBAME_FAULTS_SEED").unwrap_or(1);
     let mut failures = 0;
     for seed in first..first + schedules {
-        let run = || run_schedule(seed, NODE_TIMEOUT, Duration::from_secs(seconds), usize::MAX);
+        let replicas = 1 + seed as usize % 2;
+        let run = || run_schedule(seed, replicas, NODE_TIMEOUT, Duration::from_secs(seconds));
         failures += usize::from(std::panic::catch_unwind(run).is_err());
     }
     assert_eq!(failures, 0, "failures among {schedules} schedules");
@@ -391,7 +270,7 @@ fn cluster_keeps_its_durability_guarantees_under_faults() {
 #[ignore = "slow"]
 fn slot_ownership_moves_only_after_the_target_replica_has_the_data() {
     const KEYS: usize = 300;
-    let mut nodes = Nodes::start(Duration::from_secs(2), &["--threads", "2"]);
+    let mut nodes = Nodes::start(1, Duration::from_secs(2), &["--threads", "2"]);
     let cluster = nodes.cluster.clone();
     let (slot, value) = (tag_slot("t7"), "x".repeat(1000));
     for key in 0..KEYS {

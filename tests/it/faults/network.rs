@@ -19,7 +19,8 @@ use tokio::task::LocalSet;
 
 use crate::support::free_port;
 
-pub(crate) const NODES: usize = 6;
+/// The most nodes that a network has.
+pub(crate) const NODES: usize = 9;
 /// The party index that stands for all clients.
 pub(crate) const CLIENTS: usize = NODES;
 const PARTIES: usize = NODES + 1;

@@ -1,14 +1,15 @@
 //! Starts and inspects the nodes of a schedule, and waits for them to converge.
 
-use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::network::{NODES, Network};
+use super::network::Network;
 use super::writers::connect;
 use crate::support::{Reply, Server};
+
+const SHARDS: usize = 3;
 
 /// The time within which an undisturbed cluster must stabilize, even on a loaded machine.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(90);
@@ -17,10 +18,10 @@ const HEAL_TIMEOUT: Duration = Duration::from_secs(90);
 #[derive(Debug, Clone)]
 pub(super) struct ClusterClient {
     /// The nodes' own ports, which bypass the proxy and its faults.
-    pub(super) node_ports: [u16; NODES],
+    pub(super) node_ports: Vec<u16>,
     /// The proxy ports, which the nodes announce.
-    pub(super) ports: [u16; NODES],
-    pub(super) ids: [String; NODES],
+    pub(super) ports: Vec<u16>,
+    pub(super) ids: Vec<String>,
 }
 
 /// One line of CLUSTER NODES.
@@ -96,7 +97,7 @@ impl ClusterClient {
     /// Returns a primary that claims the slot.
     pub(super) fn owner(&self, slot: u16) -> Option<usize> {
         let serves = |info: &NodeInfo| info.slots.iter().any(|(a, b)| (*a..=*b).contains(&slot));
-        (0..NODES).find(|node| {
+        (0..self.ids.len()).find(|node| {
             let (view, _) = self.view(*node);
             view.iter().any(|info| info.node == *node && info.primary.is_none() && serves(info))
         })
@@ -106,7 +107,7 @@ impl ClusterClient {
     /// not. Also repairs open slots and orphaned primaries.
     pub(super) fn check_stable(&self) -> Result<Vec<Pair>, String> {
         let (view, mut open) = self.view(0);
-        for node in 0..NODES {
+        for node in 0..self.ids.len() {
             let (other, more) = self.view(node);
             if other != view {
                 return Err(format!("node {node} sees {other:?}, node 0 {view:?}"));
@@ -137,9 +138,17 @@ impl ClusterClient {
         }
         let slots =
             |info: &NodeInfo| info.slots.iter().map(|(a, b)| usize::from(b - a) + 1).sum::<usize>();
-        if pairs.len() != NODES / 2 || view.iter().map(slots).sum::<usize>() != 16384 {
+        if pairs.len() != self.ids.len() - SHARDS || view.iter().map(slots).sum::<usize>() != 16384
+        {
             self.merge_orphaned_primary(&view);
             return Err(format!("unexpected cluster topology: {view:?}"));
+        }
+        for (primary, _) in &pairs {
+            let copies = 1 + pairs.iter().filter(|pair| pair.0 == *primary).count();
+            let replication = self.call_text(*primary, "INFO replication");
+            if !replication.contains(&format!("write_copies:{copies}")) {
+                return Err(format!("a replica of {primary} is not in sync"));
+            }
         }
         Ok(pairs)
     }
@@ -237,17 +246,16 @@ pub(super) struct Nodes {
     pub(super) network: Network,
     pub(super) cluster: ClusterClient,
     options: Vec<Vec<String>>,
-    /// Number of bytes already read from each log.
-    log_offsets: [u64; NODES],
 }
 
 impl Nodes {
-    /// Starts three primaries with one replica each.
-    pub(super) fn start(timeout: Duration, extra: &[&str]) -> Self {
+    /// Starts three primaries with this many replicas each.
+    pub(super) fn start(replicas: usize, timeout: Duration, extra: &[&str]) -> Self {
+        let count = SHARDS * (1 + replicas);
         let timeout_ms = timeout.as_millis();
         let network = Network::start();
         let (mut servers, mut options) = (Vec::new(), Vec::new());
-        for node in 0..NODES {
+        for node in 0..count {
             let (port, bus) = (network.ports[node], network.ports[node] + 10_000);
             let own = format!(
                 "--cluster-enabled yes --cluster-node-timeout {timeout_ms} --enable-debug-command yes \
@@ -262,18 +270,18 @@ impl Nodes {
             network.set_node_port(node, servers[node].port);
             options.push(all);
         }
-        let node_ports = std::array::from_fn(|node| servers[node].port);
-        let (ports, ids) = (network.ports, std::array::from_fn(|_| String::new()));
-        let mut cluster = ClusterClient { node_ports, ports, ids };
-        cluster.ids = std::array::from_fn(|node| cluster.call_text(node, "CLUSTER MYID"));
-        let this = Self { servers, network, cluster, options, log_offsets: [0; NODES] };
+        let node_ports = servers.iter().map(|server| server.port).collect();
+        let ports = network.ports[..count].to_vec();
+        let mut cluster = ClusterClient { node_ports, ports, ids: Vec::new() };
+        cluster.ids = (0..count).map(|node| cluster.call_text(node, "CLUSTER MYID")).collect();
+        let this = Self { servers, network, cluster, options };
         this.form_cluster();
         this
     }
 
     fn form_cluster(&self) {
         let cluster = &self.cluster;
-        for node in 0..NODES {
+        for node in 0..self.servers.len() {
             let (first, last) = (16384 * node / 3, 16384 * (node + 1) / 3 - 1);
             if node < 3 {
                 cluster.call(node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}"));
@@ -285,7 +293,7 @@ impl Nodes {
         }
         let deadline = Instant::now() + HEAL_TIMEOUT;
         while cluster.check_stable().is_err() {
-            for node in 3..NODES {
+            for node in SHARDS..self.servers.len() {
                 // CLUSTER REPLICATE fails until the node knows its primary, so retry.
                 if cluster
                     .view(node)
@@ -293,7 +301,8 @@ impl Nodes {
                     .iter()
                     .any(|info| info.node == node && info.primary.is_none())
                 {
-                    cluster.call(node, &format!("CLUSTER REPLICATE {}", cluster.ids[node - 3]));
+                    cluster
+                        .call(node, &format!("CLUSTER REPLICATE {}", cluster.ids[node % SHARDS]));
                 }
             }
             assert!(
@@ -314,23 +323,14 @@ impl Nodes {
         self.servers[node].start_again(&options);
     }
 
-    /// Returns the nodes that other nodes have marked as failing since the previous call.
-    pub(super) fn newly_failed_nodes(&mut self) -> Vec<usize> {
-        let mut failed = Vec::new();
-        for (server, offset) in self.servers.iter().zip(&mut self.log_offsets) {
-            let mut text = Vec::new();
-            let file = std::fs::File::open(server.dir().join("server.log"));
-            let mut file = file.expect("every server has a log");
-            file.seek(SeekFrom::Start(*offset)).expect("failed to seek in the log");
-            *offset += file.read_to_end(&mut text).expect("failed to read the log") as u64;
-            for line in String::from_utf8_lossy(&text).lines() {
-                let marked =
-                    line.split("Marking node ").nth(1).filter(|_| line.contains("failing"));
-                let Some(id) = marked.and_then(|rest| rest.split(' ').next()) else { continue };
-                failed.extend(self.cluster.ids.iter().position(|known| known == id));
-            }
+    /// Deletes the data of a node that is down. It keeps its identity.
+    pub(super) fn delete_data(&self, node: usize) {
+        let dir = self.servers[node].dir();
+        // Which of these exist depends on the settings and on the saves so far.
+        _ = std::fs::remove_dir_all(dir.join("appendonlydir"));
+        for name in ["dump.rdb", "dump.rdb.journal", "dump.rdb.journal.next"] {
+            _ = std::fs::remove_file(dir.join(name));
         }
-        failed
     }
 
     /// Copies the log and `nodes.conf` of each node to `dir`.

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::network::NODES;
 use crate::support::{Client, Reply};
 
 /// A client drops a connection after this timeout.
@@ -25,23 +24,12 @@ pub(super) enum WriteState {
     Unknown,
     Acknowledged {
         by: usize,
-        /// Whether WAIT confirmed that a replica has the write.
-        is_confirmed: bool,
     },
     /// The write was found by a check of the stable cluster.
     Kept {
         /// Whether it was acknowledged before the next write was sent.
         is_ordered: bool,
     },
-    /// The write was acknowledged, but missing in a check of the stable cluster.
-    Lost,
-}
-
-/// The write of one list element. Its index in the history is the element's value.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Write {
-    pub(super) ended: Instant,
-    pub(super) state: WriteState,
 }
 
 /// How an element is appended.
@@ -54,8 +42,8 @@ pub(super) enum WriteKind {
     Transfer,
 }
 
-/// All writes of one client, by hash tag and kind.
-pub(super) type History = HashMap<(String, WriteKind), Vec<Write>>;
+/// All writes of one client, by hash tag and kind. Each appends its index to a list.
+pub(super) type History = HashMap<(String, WriteKind), Vec<WriteState>>;
 
 pub(super) fn list_key(tag: &str, kind: WriteKind, writer: usize) -> String {
     match kind {
@@ -70,7 +58,7 @@ const SCRIPT: &str = "redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY'
 /// The state that all writers share.
 pub(super) struct Workload<'c> {
     /// The proxy ports of the nodes.
-    pub(super) ports: [u16; NODES],
+    pub(super) ports: &'c [u16],
     pub(super) tags: &'c [String],
     pub(super) seed: u64,
     pub(super) histories: Vec<Mutex<History>>,
@@ -87,7 +75,7 @@ enum Outcome {
 }
 
 struct Writer<'c> {
-    ports: &'c [u16; NODES],
+    ports: &'c [u16],
     connections: HashMap<usize, Client>,
     /// The node that last served each hash tag.
     owners: HashMap<String, usize>,
@@ -98,7 +86,7 @@ impl Workload<'_> {
     pub(super) fn run_writer(&self, number: usize) {
         let mut rng = StdRng::seed_from_u64(self.seed << 8 | number as u64);
         let mut writer =
-            Writer { ports: &self.ports, connections: HashMap::new(), owners: HashMap::new() };
+            Writer { ports: self.ports, connections: HashMap::new(), owners: HashMap::new() };
         while !self.is_done.load(Ordering::Relaxed) {
             std::thread::sleep(Duration::from_micros(rng.random_range(0..4000)));
             let _guard = self.pause.read().expect("the lock is not poisoned");
@@ -114,16 +102,10 @@ impl Workload<'_> {
                 Outcome::Unknown => WriteState::Unknown,
                 Outcome::Done { replies, by } => {
                     check_replies(&replies);
-                    WriteState::Acknowledged { by, is_confirmed: false }
+                    WriteState::Acknowledged { by }
                 }
             };
-            let mut write = Write { ended: Instant::now(), state };
-            if let WriteState::Acknowledged { by, .. } = state
-                && rng.random_ratio(1, 3)
-            {
-                write.state = WriteState::Acknowledged { by, is_confirmed: writer.confirm(by) };
-            }
-            history.lock().expect("the lock is not poisoned").entry(key).or_default().push(write);
+            history.lock().expect("the lock is not poisoned").entry(key).or_default().push(state);
         }
     }
 }
@@ -181,13 +163,13 @@ impl Writer<'_> {
                 self.connections.remove(&node).or_else(|| connect(self.ports[node]))
             else {
                 std::thread::sleep(Duration::from_millis(5));
-                self.owners.insert(tag.to_owned(), (cached_owner + 1) % NODES);
+                self.owners.insert(tag.to_owned(), (cached_owner + 1) % self.ports.len());
                 ask_target = None;
                 continue;
             };
             let replies = exchange(&mut connection, ask_target.take().is_some(), requests);
             let Ok(replies) = replies else {
-                self.owners.insert(tag.to_owned(), (cached_owner + 1) % NODES);
+                self.owners.insert(tag.to_owned(), (cached_owner + 1) % self.ports.len());
                 return Outcome::Unknown;
             };
             self.connections.insert(node, connection);
@@ -209,24 +191,12 @@ impl Writer<'_> {
                 "TRYAGAIN" => std::thread::sleep(Duration::from_millis(2)),
                 "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "READONLY" => {
                     std::thread::sleep(Duration::from_millis(10));
-                    self.owners.insert(tag.to_owned(), (cached_owner + 1) % NODES);
+                    self.owners.insert(tag.to_owned(), (cached_owner + 1) % self.ports.len());
                 }
                 _ => panic!("{error}"),
             }
         }
         Outcome::Refused
-    }
-
-    /// Returns `true` if WAIT confirms that a replica has the last write on the connection to node
-    /// `by`.
-    fn confirm(&mut self, by: usize) -> bool {
-        let Some(mut connection) = self.connections.remove(&by) else { return false };
-        let reply = connection.send(&["WAIT", "1", "300"]).and_then(|()| connection.read());
-        let is_confirmed = matches!(reply, Ok(Reply::Int(count)) if count > 0);
-        if reply.is_ok() {
-            self.connections.insert(by, connection);
-        }
-        is_confirmed
     }
 }
 
