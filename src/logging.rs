@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use chrono::{DateTime, Local, Utc};
 use tracing::field::{Field, Visit};
@@ -19,23 +19,16 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tsubame_config::{Choice, Config, LogFormat, LogLevel, LogTimestampFormat};
 
 /// The replication role shown in every log line.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Role {
-    Primary,
-    Replica,
-}
-
-static ROLE: AtomicU8 = AtomicU8::new(Role::Primary as u8);
+static IS_REPLICA: AtomicBool = AtomicBool::new(false);
 
 /// Sets the role shown in subsequent log lines.
-pub fn set_role(role: Role) {
-    ROLE.store(role as u8, Relaxed);
+pub fn set_is_replica(is_replica: bool) {
+    IS_REPLICA.store(is_replica, Relaxed);
 }
 
 /// Returns `true` if this server is a replica.
 pub fn is_replica() -> bool {
-    ROLE.load(Relaxed) == Role::Replica as u8
+    IS_REPLICA.load(Relaxed)
 }
 
 /// Installs the global logger, which reads its settings from `config`. Returns `false` if a logger
@@ -88,7 +81,7 @@ impl<S: Subscriber> Layer<S> for LogLayer {
         let level = loglevel(event.metadata().level());
         let line = LogLine {
             pid: std::process::id(),
-            role: if is_replica() { Role::Replica } else { Role::Primary },
+            is_replica: is_replica(),
             time: Utc::now(),
             level,
             message: &message,
@@ -142,7 +135,7 @@ impl Visit for MessageVisitor {
 
 struct LogLine<'a> {
     pid: u32,
-    role: Role,
+    is_replica: bool,
     time: DateTime<Utc>,
     level: LogLevel,
     message: &'a str,
@@ -151,10 +144,7 @@ struct LogLine<'a> {
 impl LogLine<'_> {
     fn format(&self, format: LogFormat, timestamp: LogTimestampFormat) -> String {
         let (pid, time) = (self.pid, self.timestamp(timestamp));
-        let role = match self.role {
-            Role::Primary => "primary",
-            Role::Replica => "replica",
-        };
+        let role = if self.is_replica { "replica" } else { "primary" };
         // In the structured formats, verbose is called info.
         let level = match self.level {
             LogLevel::Verbose => "info",
@@ -162,7 +152,7 @@ impl LogLine<'_> {
         };
         match format {
             LogFormat::Legacy => {
-                let role = if self.role == Role::Primary { 'M' } else { 'S' };
+                let role = if self.is_replica { 'S' } else { 'M' };
                 let mark = match self.level {
                     LogLevel::Debug => '.',
                     LogLevel::Verbose => '-',
@@ -266,7 +256,7 @@ mod tests {
     fn line(message: &str) -> LogLine<'_> {
         LogLine {
             pid: 42,
-            role: Role::Primary,
+            is_replica: false,
             time: DateTime::from_timestamp_millis(1_795_311_484_033).expect("a valid time"),
             level: LogLevel::Notice,
             message,

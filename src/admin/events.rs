@@ -126,7 +126,7 @@ enum LinkStatus {
 impl ReplicationView {
     fn new(server: &Server) -> Self {
         let primary = server.replication.primary().map(|primary| {
-            let link = match primary.link {
+            let link = match primary.link.state {
                 LinkState::Connected => LinkStatus::Up,
                 LinkState::Sync { .. } => LinkStatus::Syncing,
                 _ => LinkStatus::Down,

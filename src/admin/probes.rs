@@ -83,10 +83,10 @@ pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeRespons
         return unavailable(reason);
     }
     match server.replication.primary() {
-        Some(primary) if matches!(primary.link, LinkState::Sync { .. }) => {
+        Some(primary) if matches!(primary.link.state, LinkState::Sync { .. }) => {
             unavailable("synchronizing\n")
         }
-        Some(primary) if !primary.was_in_sync && consensus.is_none() => {
+        Some(primary) if !primary.link.was_in_sync && consensus.is_none() => {
             unavailable("not in sync with the primary yet\n")
         }
         _ if server.is_stale() => {

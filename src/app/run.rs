@@ -13,6 +13,7 @@ use mio::Poll;
 use tsubame_acl as acl;
 use tsubame_acl::{AclFileError, RuleContext, SetUserError, UserDeclaration, Users};
 use tsubame_base::sys::{affinity, huge_pages};
+use tsubame_cluster::role::{Role, Upstream};
 use tsubame_config::{AclPubsubDefault, Config};
 use tsubame_storage::oplog::PendingWrites;
 use tsubame_transport::tls::{Tls, TlsError};
@@ -33,7 +34,7 @@ use crate::node::{consensus, shared_config, shutdown};
 use crate::persistence::checkpoint::{Checkpoint, UsableCheckpoint, close_files};
 use crate::persistence::{self, StartError, reconcile_slots};
 use crate::process::{self, limits};
-use crate::replication::{self, become_replica};
+use crate::replication::{self, request_role};
 use crate::sentinel;
 use crate::server::tiering::WriteJob;
 use crate::server::{ListenError, Server, bind_all};
@@ -211,7 +212,8 @@ impl ServiceThreads {
         // because a replica interprets the files differently.
         match server.config.replicaof.get() {
             Some((host, port)) => {
-                become_replica(server, &mut PendingWrites::default(), host, port, None)
+                let role = Role::Replica(Upstream { id: None, host, port });
+                request_role(server, &mut PendingWrites::default(), role);
             }
             None => apply_cluster_role(server, &mut PendingWrites::default()),
         }

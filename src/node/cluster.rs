@@ -10,20 +10,21 @@ use tsubame_base::shard::WakeSet;
 use tsubame_base::sys::{monotonic_ms, system_ms, unix_ms};
 use tsubame_cluster::bus::{BusHost, PolicyWatch, RpcStream};
 use tsubame_cluster::nodes_conf::{NodesConfError, NodesFile};
+use tsubame_cluster::role::Role;
 use tsubame_cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
-use tsubame_cluster::state::{Cluster, ReplState, ReplicaLink, Role};
-use tsubame_cluster::{Clocks, ClusterHandle, NodeId, SLOTS, SlotSet, bus};
+use tsubame_cluster::state::{Cluster, ReplState, ReplicaLink};
+use tsubame_cluster::{Clocks, ClusterHandle, SLOTS, SlotSet, bus};
 use tsubame_config as config;
 use tsubame_config::{Config, ConfigSaveBehavior, NoFailover};
 use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::PendingWrites;
 use tsubame_transport::tls::TlsContext;
 
-use crate::dispatch::{Executor, drop_slots, on_worker, repeat_slot_drops, under_barrier};
+use crate::dispatch::{Executor, drop_slots, on_worker, under_barrier};
 use crate::persistence::Persistence;
-use crate::replication::{become_primary, become_replica};
+use crate::replication::request_role;
 use crate::server::command::Stop;
-use crate::server::replication::{LinkState, NO_PRIMARY_HOST};
+use crate::server::replication::LinkState;
 use crate::server::{PauseKind, PausePurpose, Server, Watchdog};
 
 /// An error that prevents a cluster node from starting.
@@ -137,57 +138,27 @@ pub fn apply_cluster_settings(server: &Server) {
     }
 }
 
-/// Applies the replication role that the cluster state requires. The calling executor must hold
-/// all shards, and `log` is its pending log record.
+/// Requests the role that the cluster state requires. A primary keeps its term. The calling executor
+/// must hold all shards, and `log` is its pending log record.
 pub fn apply_cluster_role(server: &Server, log: &mut PendingWrites) {
+    request_cluster_role(server, log, server.replication.role().term());
+}
+
+/// Like [`apply_cluster_role`], but a primary gets `term`.
+pub(super) fn request_cluster_role(server: &Server, log: &mut PendingWrites, term: Option<u64>) {
     let Some(cluster) = &server.cluster else { return };
     if server.promotion_blocker().is_some() {
         // The election may have been won just before this replica became ineligible for
         // promotion.
         cluster.with_deferred_save(|cluster, _| cluster.cancel_promotion());
     }
-    let (role, is_elected) = cluster.with_deferred_save(|it, _| (it.role(), it.is_elected()));
+    let (role, is_elected) = cluster.with_deferred_save(|it, _| (it.role(term), it.is_elected()));
     let promised_offset = server.replication.set_elected(is_elected);
     match role {
         None => {}
         // The primary may have acknowledged the writes in the queue. The next tick tries again.
-        Some(Role::Primary) if is_elected && server.engine.oplog.end() < promised_offset => {}
-        Some(Role::Primary) => {
-            become_primary(server, log);
-            // Claim the taken-over slots only after the server has become a primary.
-            cluster.with_deferred_save(|cluster, now| cluster.on_promoted(now));
-            server.update_awaited_replicas();
-            for import in server.slot_migrations.active_imports().iter().filter(|_| is_elected) {
-                let slots = import.slots().collect();
-                cluster.with_deferred_save(|cluster, _| cluster.claim_imported_slots(&slots));
-            }
-            for unfinished in server.slot_migrations.finish_orphaned_imports(log, &cluster.map()) {
-                cluster.add_pending_deletions(&unfinished);
-            }
-            drop_slots(server, &cluster.inherited_pending_deletions());
-            repeat_slot_drops(server);
-            server.hide_importing_slots();
-        }
-        Some(Role::Replica { primary, ip, port }) => {
-            replicate(server, log, ip, port, Some(primary))
-        }
-        Some(Role::Standby) => replicate(server, log, NO_PRIMARY_HOST.to_owned(), 0, None),
-    }
-}
-
-fn replicate(
-    server: &Server,
-    log: &mut PendingWrites,
-    host: String,
-    port: u16,
-    id: Option<NodeId>,
-) {
-    if server
-        .replication
-        .primary()
-        .is_none_or(|now| now.host != host || now.port != port || now.id != id)
-    {
-        become_replica(server, log, host, port, id);
+        Some(Role::Primary(_)) if is_elected && server.engine.oplog.end() < promised_offset => {}
+        Some(role) => request_role(server, log, role),
     }
 }
 
@@ -272,7 +243,7 @@ impl BusHost for Host {
         // data.
         let is_syncing = replication
             .primary()
-            .is_some_and(|primary| matches!(primary.link, LinkState::Sync { .. }));
+            .is_some_and(|primary| matches!(primary.link.state, LinkState::Sync { .. }));
         let is_loading = !replication.is_enabled() || is_syncing;
         let offset = replication.promised_offset().max(self.server.engine.oplog.end());
         ReplState {

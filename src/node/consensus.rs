@@ -9,16 +9,18 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tsubame_base::shard::WakeSet;
 use tsubame_base::sys::monotonic_ms;
+use tsubame_cluster::role::Role;
 use tsubame_cluster::{ClusterHandle, NodeId};
 use tsubame_config::{AppendFsync, ClusterConsistency, Config};
 use tsubame_consensus::{
-    Blob, Consensus, ConsensusError, Fault, Fsync, LoadedData, Options, Origin, Section, ServerRole,
+    Blob, Consensus, ConsensusError, Fault, Fsync, LoadedData, Options, Origin, RoleRequest,
+    Section,
 };
 
-use super::cluster::{Host, apply_cluster_role};
+use super::cluster::{Host, request_cluster_role};
 use crate::dispatch::{Executor, STACK_BYTES, under_barrier};
 use crate::persistence::{Persistence, reconcile_slots_with_keys};
-use crate::replication::{connect, record_repl_id_in_aof, start_backlog};
+use crate::replication::{connect, request_role};
 use crate::server::replication::ReplicaState;
 use crate::server::{PauseKind, RejectReason, Server};
 use crate::session::Message;
@@ -202,41 +204,28 @@ impl tsubame_consensus::Host for Host {
     fn apply_exclusively(&self) -> BoxFuture<'_, ()> {
         let apply = |executor: &mut Executor| {
             if let Some(consensus) = executor.server.consensus.get().cloned() {
-                consensus.apply(&mut UnderBarrier(executor));
+                consensus.apply(&mut |request| take_role(executor, request));
             }
         };
         Box::pin(async move { _ = under_barrier(&self.server, apply).await })
     }
 }
 
-/// An executor that holds the global barrier.
-struct UnderBarrier<'a>(&'a mut Executor);
-
-impl ServerRole for UnderBarrier<'_> {
-    fn end_term(&mut self, stays_primary: bool) {
-        self.0.server.end_term(stays_primary);
-    }
-
-    fn apply_cluster_role(&mut self) {
-        apply_cluster_role(&self.0.server, &mut self.0.effects.log);
-        // The AOF gets its guard when the strong mode begins.
-        Persistence::of(&self.0.server).aof.wake();
-    }
-
-    fn start_term(&mut self, term: u64) -> u64 {
-        let server = self.0.server.clone();
-        // The shard may have lost slots while this node was down.
-        reconcile_slots_with_keys(self.0);
-        let log = &mut self.0.effects.log;
-        start_backlog(&server, log);
-        if server.replication.start_term(server.engine.oplog.end(), term) {
-            record_repl_id_in_aof(&server);
+/// Serves a request of the consensus service under the global barrier. Returns the resulting role.
+fn take_role(executor: &mut Executor, request: RoleRequest) -> Role {
+    let server = executor.server.clone();
+    match request {
+        RoleRequest::Exactly(role) => request_role(&server, &mut executor.effects.log, role),
+        RoleRequest::FromCluster { term } => {
+            let starts_term = term.is_some() && term != server.replication.role().term();
+            request_cluster_role(&server, &mut executor.effects.log, term);
+            // The AOF gets its guard when the strong mode begins.
+            Persistence::of(&server).aof.wake();
+            if starts_term {
+                // The shard may have lost slots while this node was down.
+                reconcile_slots_with_keys(executor);
+            }
         }
-        server.engine.durable_offset.set_waits_for_commit(true);
-        log.set_tracks_keys(true);
-        // After a restart, an offset of 0 then always means that the files are missing.
-        log.push(0, [&b"PING"[..]].into_iter());
-        server.update_log_state(log);
-        server.engine.oplog.end()
     }
+    server.replication.role()
 }

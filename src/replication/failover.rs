@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tsubame_cluster::role::{Role, Upstream};
 use tsubame_storage::oplog::PendingWrites;
 
-use crate::replication::role::unblock_clients_after_demotion;
-use crate::replication::{become_primary, become_replica};
+use crate::replication::role::{request_role, unblock_clients_after_demotion};
 use crate::server::replication::{Failover, FailoverState, Replica, ReplicaState};
 use crate::server::{PauseKind, PausePurpose, Server};
 
@@ -141,7 +141,7 @@ pub fn abort_failover(
     let failover = server.replication.failover.lock().take().ok_or(FailoverError::NotInProgress)?;
     tracing::info!("FAILOVER to {} aborted: {reason}", describe_target(failover.target.as_ref()));
     if failover.state == FailoverState::InProgress {
-        become_primary(server, log);
+        request_role(server, log, Role::Primary(None));
     }
     server.replication.set_suppresses_pings(false);
     server.end_pause(PausePurpose::Failover);
@@ -168,7 +168,7 @@ pub(super) fn fail_over_to(
         // External tools match on the end of this line.
         false => tracing::info!("Failover to {host}:{port} time out exceeded, failing over."),
     }
-    become_replica(server, log, host, port, None);
+    request_role(server, log, Role::Replica(Upstream { id: None, host, port }));
 }
 
 /// The next step of a failover.

@@ -13,6 +13,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tsubame_base::sys::monotonic_ms;
+use tsubame_cluster::role::Role;
 use tsubame_config::RdbFormat;
 use tsubame_storage::keyspace::may_have_member_ttls;
 use tsubame_storage::oplog::Reader;
@@ -27,7 +28,7 @@ use super::transfer::{TransferError, TransferReader};
 use crate::dispatch::under_barrier;
 use crate::persistence::save::rdb_encoder;
 use crate::persistence::{Persistence, aof_lag_bytes};
-use crate::replication::become_primary;
+use crate::replication::request_role;
 use crate::replication::role::start_backlog;
 use crate::server::Server;
 use crate::server::replication::{
@@ -378,8 +379,10 @@ impl ReplicaFeed {
             let may_promote = is_same_history && server.promotion_blocker().is_none();
             // The old primary may retry because it missed the reply, so an existing primary accepts
             // too.
+            if may_promote && server.replication.is_replica() {
+                request_role(&server, &mut executor.effects.log, Role::Primary(None));
+            }
             !server.replication.is_replica()
-                || may_promote && become_primary(&server, &mut executor.effects.log)
         });
         match is_primary.await {
             Some(true) => Ok(()),

@@ -36,8 +36,6 @@ pub use direct_feed::{DirectFeeds, publish_log};
 pub use direct_link::{DirectLink, LINK, poll_link};
 pub use failover::{FailoverError, abort_failover, start_failover};
 pub use peer::{ClientRegistration, connect, primary_credentials};
-pub use role::{
-    become_primary, become_replica, record_repl_id_in_aof, set_backed_up, start_backlog,
-};
+pub use role::{record_repl_id_in_aof, request_role, set_backed_up, start_backlog};
 pub use service::start;
 pub(crate) use transfer::{Transfer, TransferError, TransferReader};

@@ -171,7 +171,7 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
 /// retry. Other failures, such as a refused connection, are cheap to retry and must not delay
 /// recovery.
 fn is_failed_sync(server: &Server, error: &LinkError) -> bool {
-    let link = server.replication.primary().map(|primary| primary.link);
+    let link = server.replication.primary().map(|primary| primary.link.state);
     match error {
         LinkError::Rejected { command: "PSYNC", answer: reply } => reply.is_error("ERR"),
         LinkError::InvalidStream(_) => true,

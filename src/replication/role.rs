@@ -1,4 +1,5 @@
-//! Replication role changes and their effects on the rest of the server.
+//! Changes the role of the server, and starts and ends its replication history. See
+//! `docs/internals/roles.md`.
 //!
 //! A function that takes `log` must be called with all shards held. `log` is the pending log record
 //! of the calling executor.
@@ -6,28 +7,36 @@
 use std::sync::atomic::Ordering;
 
 use tsubame_base::shard::WakeSet;
-use tsubame_cluster::NodeId;
+use tsubame_cluster::role::{Effect, Role, transition};
 use tsubame_storage::oplog::PendingWrites;
 
-use crate::logging::{self, Role};
+use crate::dispatch::{drop_slots, repeat_slot_drops};
 use crate::persistence::Persistence;
 use crate::persistence::aof::rewrite::{require_rewrite, rewrite_after_promotion};
 use crate::server::Server;
 use crate::server::replication::ReplId;
 use crate::session::Message;
 
-/// Makes this server a replica of `host:port`.
-pub fn become_replica(
-    server: &Server,
-    log: &mut PendingWrites,
-    host: String,
-    port: u16,
-    id: Option<NodeId>,
-) {
-    server.end_term(false);
-    server.config.replicaof.store(Some((host.clone(), port)));
-    set_role(server, Role::Replica);
-    server.replication.set_primary(host, port, id);
+/// Gives the server the role `new`. Nothing else changes its role.
+pub fn request_role(server: &Server, log: &mut PendingWrites, new: Role) {
+    for effect in transition(&server.replication.role(), &new) {
+        match effect {
+            Effect::EndTerm { stays_primary } => server.end_term(stays_primary),
+            Effect::Follow { is_same_node } => server.follow(new.clone(), is_same_node),
+            Effect::ReleaseClients => release_clients(server, log),
+            Effect::Promote { term } => promote(server, log, term),
+            Effect::ClaimSlots => claim_slots(server, log),
+            Effect::StartTerm(term) => start_term(server, log, term),
+        }
+    }
+}
+
+/// Unblocks the clients that only a primary can serve.
+pub(super) fn unblock_clients_after_demotion(server: &Server) {
+    server.post_to(WakeSet::ALL, || Message::Demoted);
+}
+
+fn release_clients(server: &Server, log: &mut PendingWrites) {
     server.end_replica_wait();
     server.update_log_state(log);
     // During a failover the target is not a primary yet, and would redirect the clients back
@@ -37,32 +46,55 @@ pub fn become_replica(
     }
 }
 
-/// Unblocks the clients that only a primary can serve.
-pub(crate) fn unblock_clients_after_demotion(server: &Server) {
-    server.post_to(WakeSet::ALL, || Message::Demoted);
+fn promote(server: &Server, log: &mut PendingWrites, term: Option<u64>) {
+    if let Some(reason) = server.promotion_blocker() {
+        tracing::warn!("Becoming a primary by request although {reason}");
+    }
+    let has_diverged = server.replication.halt().is_some_and(|halt| halt.has_diverged);
+    server.promote(term);
+    if server.status.has_used_replay_time.swap(false, Ordering::Relaxed) {
+        // The other replicas have used their own clocks, so they need a full synchronization.
+        server.replication.forget_previous_history();
+    }
+    server.interrupt_undeclared_feeds();
+    rewrite_after_promotion(server, has_diverged);
+    record_repl_id_in_aof(server);
+    server.update_log_state(log);
 }
 
-/// Makes this server a primary. Returns `false` if it already was one.
-pub fn become_primary(server: &Server, log: &mut PendingWrites) -> bool {
-    let (blocker, halt) = (server.promotion_blocker(), server.replication.halt());
-    let term = server.strong().and_then(|consensus| consensus.active_term());
-    let was_replica = server.replication.promote(server.engine.oplog.end(), term);
-    if was_replica {
-        if let Some(reason) = blocker {
-            tracing::warn!("Becoming a primary by request although {reason}");
-        }
-        if server.status.has_used_replay_time.swap(false, Ordering::Relaxed) {
-            // The other replicas have used their own clocks, so they need a full synchronization.
-            server.replication.forget_previous_history();
-        }
-        server.interrupt_undeclared_feeds();
-        rewrite_after_promotion(server, halt.is_some_and(|halt| halt.has_diverged));
-        record_repl_id_in_aof(server);
-        server.config.replicaof.store(None);
-        set_role(server, Role::Primary);
-        server.update_log_state(log);
+fn claim_slots(server: &Server, log: &mut PendingWrites) {
+    let Some(cluster) = &server.cluster else { return };
+    let claimed = cluster.with_deferred_save(|cluster, now| {
+        // `PSYNC FAILOVER` promotes a server without the consent of the cluster.
+        cluster.role(None).filter(|role| !role.is_replica())?;
+        let is_elected = cluster.is_elected();
+        cluster.on_promoted(now);
+        Some(is_elected)
+    });
+    let Some(is_elected) = claimed else { return };
+    server.update_awaited_replicas();
+    for import in server.slot_migrations.active_imports().iter().filter(|_| is_elected) {
+        let slots = import.slots().collect();
+        cluster.with_deferred_save(|cluster, _| cluster.claim_imported_slots(&slots));
     }
-    was_replica
+    for unfinished in server.slot_migrations.finish_orphaned_imports(log, &cluster.map()) {
+        cluster.add_pending_deletions(&unfinished);
+    }
+    drop_slots(server, &cluster.inherited_pending_deletions());
+    repeat_slot_drops(server);
+    server.hide_importing_slots();
+}
+
+fn start_term(server: &Server, log: &mut PendingWrites, term: u64) {
+    start_backlog(server, log);
+    if server.replication.branch_for_term(server.engine.oplog.end(), term) {
+        record_repl_id_in_aof(server);
+    }
+    server.set_term(Some(term));
+    log.set_tracks_keys(true);
+    // After a restart, an offset of 0 then always means that the files are missing.
+    log.push(0, [&b"PING"[..]].into_iter());
+    server.update_log_state(log);
 }
 
 /// Notes that the primary is Redis or Valkey, which report no changes to the feeds.
@@ -76,12 +108,6 @@ pub(super) fn interrupt_feeds(server: &Server) {
     if server.status.has_diverging_writes.load(Ordering::Relaxed) {
         require_rewrite(server);
     }
-}
-
-fn set_role(server: &Server, role: Role) {
-    logging::set_role(role);
-    // The setting has a separate value for each role.
-    server.config.rerun_hooks("oom-score-adj");
 }
 
 /// Starts logging writes for replicas. Returns the replication ID, the log offset and the

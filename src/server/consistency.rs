@@ -103,12 +103,11 @@ impl Server {
     /// If a demoted primary has uncommitted writes, it disconnects its clients. An error would
     /// make them repeat a write that the new primary may have. In a replication group it always
     /// does, so that they look for the new primary.
-    pub fn end_term(&self, stays_primary: bool) {
+    pub(crate) fn end_term(&self, stays_primary: bool) {
         let durable = &self.engine.durable_offset;
-        let Some(consensus) = self.consensus.get().filter(|_| durable.waits_for_commit()) else {
-            return;
-        };
-        consensus.end_term();
+        if let Some(consensus) = self.consensus.get() {
+            consensus.end_term();
+        }
         let has_uncommitted = durable.committed() < self.offset_of_all_writes();
         if !stays_primary && (has_uncommitted || self.is_group()) {
             self.disconnect_all_clients(if has_uncommitted {
@@ -121,7 +120,7 @@ impl Server {
             let kept_offset = if stays_primary { u64::MAX } else { durable.committed() };
             self.messaging.held.end_term(cluster, kept_offset);
         }
-        durable.set_waits_for_commit(false);
+        self.set_term(None);
         self.post_to(WakeSet::ALL, || Message::LogAdvanced);
     }
 

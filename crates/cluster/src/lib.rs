@@ -11,8 +11,8 @@
 //! - [`bus`] is the service thread that owns the sockets, the timers and `nodes.conf`.
 //!
 //! Commands read the published [`slot_map::SlotMap`] without a lock, or access the state machine
-//! through [`handle::ClusterHandle`]. [`describe`] formats the state as Valkey does. This module
-//! does not know about keys, values, clients or RESP.
+//! through [`handle::ClusterHandle`]. [`describe`] formats the state as Valkey does. [`role`] has the
+//! transitions of a server's role. This module does not know about keys, values, clients or RESP.
 
 pub mod bus;
 pub mod describe;
@@ -22,6 +22,7 @@ pub mod message;
 pub mod node;
 pub mod node_id;
 pub mod nodes_conf;
+pub mod role;
 pub mod settings;
 pub mod slot_map;
 pub mod slot_set;

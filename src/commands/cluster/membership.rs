@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_cluster::NodeId;
+use tsubame_cluster::role::Role;
 use tsubame_cluster::settings::BUS_PORT_OFFSET;
 use tsubame_cluster::state::{AdminError, FailoverMode};
 
@@ -15,6 +16,7 @@ use crate::commands::{
 };
 use crate::dispatch::forget_indexes;
 use crate::node::cluster::apply_cluster_role;
+use crate::replication::request_role;
 use crate::server::RejectReason;
 use crate::session::ClientFlags;
 
@@ -222,7 +224,9 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         let was_replica = cluster.myself().is_replica();
         cluster.reset(now, hard, has_keys).map(|()| was_replica)
     })?;
-    cx.server.end_term(true);
+    if cx.server.replication.role().term().is_some() {
+        request_role(cx.server, &mut cx.ks.effects.log, Role::Primary(None));
+    }
     if had_peers {
         disconnect_subscribers(cx);
     }

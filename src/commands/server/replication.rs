@@ -4,13 +4,12 @@
 use tsubame_base::protocol::{Args, escape_arg, parse_i64, split_quoted};
 use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::NodeId;
+use tsubame_cluster::role::{Role, Upstream};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::replication::{
-    FailoverError, abort_failover, become_primary, become_replica, start_failover,
-};
+use crate::replication::{FailoverError, abort_failover, request_role, start_failover};
 use crate::server::replication::{
     Failover, FailoverState, NATIVE_CAPA, REPLAY_SETTINGS, RdbFilter, ReplicaState, SyncRequest,
     TSUBAME_CAPA,
@@ -203,7 +202,8 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let origin = format!("(user request from 'id={} addr={}')", cx.client.id, cx.client.info.addr);
     if args.is(1, "no") && args.is(2, "one") {
-        if become_primary(server, &mut cx.ks.effects.log) {
+        if server.replication.is_replica() {
+            request_role(server, &mut cx.ks.effects.log, Role::Primary(None));
             tracing::info!("PRIMARY MODE enabled {origin}");
         }
         cx.reply.ok();
@@ -222,7 +222,7 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     tracing::info!("REPLICAOF {host}:{port} enabled {origin}");
-    become_replica(server, &mut cx.ks.effects.log, host, port, None);
+    request_role(server, &mut cx.ks.effects.log, Role::Replica(Upstream { id: None, host, port }));
     cx.reply.ok();
     Ok(())
 }
@@ -235,7 +235,7 @@ fn role(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         reply.bulk_str("slave");
         reply.bulk_str(&primary.host);
         reply.int(i64::from(primary.port));
-        reply.bulk_str(primary.link.name());
+        reply.bulk_str(primary.link.state.name());
         let is_connected = server.replication.is_link_up();
         reply.int(if is_connected { offset } else { -1 });
         return Ok(());

@@ -60,9 +60,7 @@ impl Replication {
         role.is_sync_incomplete = true;
         // The old replication ID no longer describes the data, so PSYNC must not offer it.
         role.history = ReplHistory::default();
-        if let Some(primary) = &mut role.primary {
-            primary.was_in_sync = false;
-        }
+        role.link.was_in_sync = false;
     }
 
     /// Records that the primary's snapshot is loaded and persisted.
@@ -104,7 +102,7 @@ impl Server {
         if role.is_sync_incomplete {
             return Some(PromotionBlocker::IncompleteSync);
         }
-        if role.primary.is_some() && self.status.is_rejecting(RejectReason::AofWriteFailed) {
+        if role.current().is_replica() && self.status.is_rejecting(RejectReason::AofWriteFailed) {
             return Some(PromotionBlocker::AofError);
         }
         // With `skip` the operator accepts the loss, even if the primary is gone by now.

@@ -23,7 +23,7 @@ pub use handshake::{
     NATIVE_CAPA, NewReplica, RdbFilter, ReplicaHandshake, SyncRequest, TSUBAME_CAPA,
 };
 pub use history::{ReplHistory, ReplId};
-pub use primary::{LinkState, NO_PRIMARY_HOST, Primary};
+pub use primary::{Link, LinkState, Primary};
 pub(crate) use replicas::DisconnectedReader;
 pub use replicas::{Replica, ReplicaState};
 pub use requests::ReplicaGoal;

@@ -35,9 +35,9 @@ impl Replication {
     /// Restores the replication ID and offset from the data that was loaded at startup.
     pub fn resume_history(&self, id: ReplId, offset: u64, db: u16) {
         let mut role = self.role.lock();
-        match role.primary {
-            Some(_) => role.history.adopt(id),
-            None => role.history.resume(id, offset),
+        match role.current().is_replica() {
+            true => role.history.adopt(id),
+            false => role.history.resume(id, offset),
         }
         drop(role);
         self.set_selected_db(db);

@@ -107,7 +107,7 @@ impl Replication {
     /// the offset that it must apply before its promotion.
     pub fn set_elected(&self, is_elected: bool) -> u64 {
         let mut role = self.role.lock();
-        role.is_elected = is_elected && role.primary.is_some();
+        role.is_elected = is_elected && role.current().is_replica();
         role.promised_offset
     }
 }

@@ -1,17 +1,26 @@
-//! The role of this server, and the state that changes with it.
+//! The one owner of this server's role, and the state that changes with it.
+//!
+//! `crate::replication::request_role` calls the methods that change the role, under the global
+//! barrier. See `docs/internals/roles.md`.
 
 use std::sync::atomic::Ordering;
 
-use tsubame_base::sys::monotonic_ms;
-use tsubame_cluster::{NodeId, TermStart};
+use tsubame_cluster::TermStart;
+use tsubame_cluster::role::Role;
 
-use super::{Halt, LinkState, Primary, ReplHistory, Replication, ServiceRequest};
+use super::primary::{Link, reported_address};
+use super::{Halt, ReplHistory, Replication, ServiceRequest};
+use crate::logging;
+use crate::server::Server;
 
 /// The role state, whose fields change together under one lock.
 #[derive(Debug, Default)]
 pub(super) struct RoleState {
+    /// Written only by [`Server::set_role`].
+    role: Role,
     pub(super) history: ReplHistory,
-    pub(super) primary: Option<Primary>,
+    /// Has its default value on a primary.
+    pub(super) link: Link,
     /// Incremented whenever the primary changes. Data from a link of an older generation is
     /// discarded.
     pub(super) generation: u64,
@@ -25,8 +34,13 @@ pub(super) struct RoleState {
 }
 
 impl RoleState {
+    pub(super) fn current(&self) -> &Role {
+        &self.role
+    }
+
     /// Invalidates the link to the present primary.
-    fn next_generation(&mut self) {
+    fn replace_link(&mut self, link: Link) {
+        self.link = link;
         self.generation += 1;
         self.promised_offset = 0;
         self.is_elected = false;
@@ -34,58 +48,19 @@ impl RoleState {
 }
 
 impl Replication {
-    /// Returns `true` if this server is a replica.
+    pub fn role(&self) -> Role {
+        self.role.lock().role.clone()
+    }
+
+    /// Returns [`Role::is_replica`] without taking a lock.
     #[inline]
     pub fn is_replica(&self) -> bool {
         self.is_replica.load(Ordering::Relaxed)
     }
 
-    /// Starts to replicate a new primary. The caller holds the global barrier, so nothing more is
-    /// applied from the old one.
-    pub fn set_primary(&self, host: String, port: u16, id: Option<NodeId>) {
-        let mut role = self.role.lock();
-        role.next_generation();
-        let link = LinkState::Connect;
-        // A node that has moved may have restarted with less data. This copy must keep its standing.
-        let moved = role.primary.take().filter(|old| id.is_some() && old.id == id);
-        let lost = moved.as_ref().filter(|old| old.link != LinkState::Connected);
-        role.primary = Some(Primary {
-            id,
-            host,
-            port,
-            link,
-            last_io_ms: 0,
-            down_since_ms: lost.map_or_else(monotonic_ms, |old| old.down_since_ms),
-            was_in_sync: moved.is_some_and(|old| old.was_in_sync),
-        });
-        self.is_replica.store(true, Ordering::Relaxed);
-        self.set_keeps_backlog(true);
-        self.is_link_up.store(false, Ordering::Relaxed);
-        drop(role);
-        self.send_request(ServiceRequest::PrimaryChanged);
-    }
-
-    /// Makes this server a primary at log offset `offset`. Returns `false` if it already was one.
-    /// `term` is that of strong consistency. The caller holds the global barrier.
-    pub fn promote(&self, offset: u64, term: Option<u64>) -> bool {
-        let mut role = self.role.lock();
-        if role.primary.take().is_none() {
-            return false;
-        }
-        role.next_generation();
-        role.history.branch(offset, term);
-        (role.is_sync_incomplete, role.halt) = (false, None);
-        self.is_replica.store(false, Ordering::Relaxed);
-        self.is_link_up.store(false, Ordering::Relaxed);
-        drop(role);
-        self.disconnect_replicas();
-        self.send_request(ServiceRequest::PrimaryChanged);
-        true
-    }
-
     /// Gives a server that was already a primary the replication ID of `term`, from `offset` on.
-    /// Returns `false` if a promotion has done that. The caller holds the global barrier.
-    pub fn start_term(&self, offset: u64, term: u64) -> bool {
+    /// Returns `false` if a promotion has done that.
+    pub(crate) fn branch_for_term(&self, offset: u64, term: u64) -> bool {
         let mut role = self.role.lock();
         if TermStart::from_id(role.history.id.as_str()).is_some_and(|start| start.term == term) {
             return false;
@@ -94,5 +69,51 @@ impl Replication {
         drop(role);
         self.disconnect_replicas();
         true
+    }
+}
+
+impl Server {
+    /// Takes the `role` of a replica or standby, and starts the link to its primary.
+    pub(crate) fn follow(&self, role: Role, is_same_node: bool) {
+        self.replication.set_keeps_backlog(true);
+        self.set_role(role, |state| {
+            state.replace_link(if is_same_node { state.link.moved() } else { Link::new() });
+        });
+        self.replication.send_request(ServiceRequest::PrimaryChanged);
+    }
+
+    /// Makes this replica a primary, whose new history starts at the end of the log.
+    pub(crate) fn promote(&self, term: Option<u64>) {
+        let offset = self.engine.oplog.end();
+        self.set_role(Role::Primary(None), |state| {
+            state.replace_link(Link::default());
+            state.history.branch(offset, term);
+            state.is_sync_incomplete = false;
+            state.halt = None;
+        });
+        self.replication.disconnect_replicas();
+        self.replication.send_request(ServiceRequest::PrimaryChanged);
+    }
+
+    /// Starts or stops holding the replies of this primary for the commits of a term.
+    pub(crate) fn set_term(&self, term: Option<u64>) {
+        self.set_role(Role::Primary(term), |_| {});
+    }
+
+    /// Stores the role, atomically with `change`, and updates every copy that is derived from it.
+    fn set_role(&self, role: Role, change: impl FnOnce(&mut RoleState)) {
+        let (replication, is_replica) = (&self.replication, role.is_replica());
+        self.config.replicaof.store(reported_address(&role));
+        if is_replica != replication.is_replica() {
+            logging::set_is_replica(is_replica);
+            // The setting has a separate value for each role.
+            self.config.rerun_hooks("oom-score-adj");
+        }
+        self.engine.durable_offset.set_waits_for_commit(role.term().is_some());
+        let mut state = replication.role.lock();
+        state.role = role;
+        change(&mut state);
+        replication.is_replica.store(is_replica, Ordering::Relaxed);
+        replication.is_link_up.store(false, Ordering::Relaxed);
     }
 }

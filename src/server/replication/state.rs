@@ -12,9 +12,10 @@ use super::role::RoleState;
 use super::{DisconnectedReader, Failover, Replica, ServiceRequest, receipts};
 
 /// The replication state of the server: its role, its primary and its replicas.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Replication {
     pub(super) role: Mutex<RoleState>,
+    /// Derived from `role`, for the fast path.
     pub(super) is_replica: AtomicBool,
     pub(super) is_link_up: AtomicBool,
     pub(crate) replicas: Mutex<Vec<Arc<Replica>>>,
@@ -86,42 +87,6 @@ impl ReplicationStats {
             self;
         for count in [full_syncs, partial_syncs, partial_sync_errors, received_bytes, sent_bytes] {
             count.store(0, Ordering::Relaxed);
-        }
-    }
-}
-
-impl Default for Replication {
-    fn default() -> Self {
-        Self {
-            role: Mutex::default(),
-            is_replica: AtomicBool::new(false),
-            is_link_up: AtomicBool::new(false),
-            replicas: Mutex::default(),
-            awaited: Mutex::default(),
-            last_slow_replica: Mutex::default(),
-            replica_count: AtomicUsize::new(0),
-            good_replicas: AtomicUsize::new(0),
-            received: AtomicU64::new(0),
-            is_reading: AtomicBool::new(false),
-            is_async_loading: AtomicBool::new(false),
-            snapshots: AtomicUsize::new(0),
-            has_seen_redis_7_replica: AtomicBool::new(false),
-            may_have_foreign_replica: AtomicBool::new(false),
-            stream_settings: Mutex::default(),
-            requests: OnceLock::new(),
-            failover: Mutex::default(),
-            is_enabled: AtomicBool::new(false),
-            suppresses_pings: AtomicBool::new(false),
-            disconnected_readers: Mutex::default(),
-            selected_db: AtomicU16::new(0),
-            keeps_backlog: AtomicBool::new(false),
-            is_backlog_size_set: AtomicBool::new(false),
-            is_backed_up: AtomicBool::new(false),
-            keepalive_range: Mutex::default(),
-            ack_notify: Notify::new(),
-            ack_request: Notify::new(),
-            wants_fsync: AtomicBool::new(false),
-            stats: ReplicationStats::default(),
         }
     }
 }

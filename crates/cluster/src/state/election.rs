@@ -15,6 +15,7 @@ use super::{Authority, Cluster, FailoverBlocker, Output};
 use crate::NodeId;
 use crate::message::{Body, Header, MessageFlags, NodeFlags};
 use crate::node::NodeKey;
+use crate::role::{Role, Upstream};
 use crate::settings::Millis;
 
 /// The base delay of an election, during which the replicas exchange their offsets. A random delay
@@ -56,20 +57,6 @@ pub struct ReplState {
     pub is_stopping: bool,
     /// The offset at which the files that are loaded at startup end, once it is known.
     pub stored_offset: Option<u64>,
-}
-
-/// The replication role that the cluster assigns to this node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Role {
-    Primary,
-    Replica {
-        /// The ID of the primary. Its address can change while the data stays valid.
-        primary: NodeId,
-        ip: String,
-        port: u16,
-    },
-    /// A replica without a link, which leaves its data unchanged until it is elected.
-    Standby,
 }
 
 /// The number of candidates that go before this one, which determines the election delay.
@@ -136,20 +123,21 @@ impl Cluster {
     }
 
     /// Returns the role that the server should have, or `None` to keep the current one because the
-    /// primary's address is unknown.
-    pub fn role(&self) -> Option<Role> {
+    /// primary's address is unknown. `term` is the one that it would have as a primary.
+    pub fn role(&self, term: Option<u64>) -> Option<Role> {
         if self.is_standby() && self.myself().replica_of.is_none() {
             return Some(Role::Standby);
         }
         let primary = self.myself().replica_of.filter(|_| self.failover.promotion_epoch.is_none());
         let Some(primary) = primary else {
             let is_primary = self.myself().is_primary() || self.failover.promotion_epoch.is_some();
-            return is_primary.then_some(Role::Primary);
+            return is_primary.then_some(Role::Primary(term));
         };
         let &super::Node { id: primary, ref address, .. } = self.node(primary);
         let port = address.data_port(self.settings.tls_replication);
         let is_known = !address.ip.is_empty() && port != 0;
-        let replica = is_known.then(|| Role::Replica { primary, ip: address.ip.clone(), port });
+        let replica = is_known
+            .then(|| Role::Replica(Upstream { id: Some(primary), host: address.ip.clone(), port }));
         replica.or(self.is_standby().then_some(Role::Standby))
     }
 

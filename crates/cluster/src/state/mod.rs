@@ -53,7 +53,7 @@ use rand::{SeedableRng, rngs::StdRng};
 pub use admin::{AdminError, SetSlot};
 pub use authority::{Assignment, Authority};
 pub use cron::TICK;
-pub use election::{ReplState, Role};
+pub use election::ReplState;
 pub use eligibility::FailoverBlocker;
 pub use health::DownReason;
 pub use in_sync::ReplicaLink;

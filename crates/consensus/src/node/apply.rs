@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use tsubame_cluster::role::Role;
 use tsubame_cluster::state::{Assignment, Authority};
 use tsubame_cluster::{NodeId, SlotSet};
 
 use super::leader::Topology;
 use super::service::TICK;
 use super::state::State;
-use super::{Consensus, ServerRole};
+use super::{Consensus, RoleRequest};
 use crate::ConsensusError;
 use crate::clock::ShardClock;
 use crate::env;
@@ -41,10 +42,13 @@ impl Consensus {
     }
 
     /// Applies the metadata, and starts or ends a term. No command may be running.
-    pub fn apply(&self, server: &mut dyn ServerRole) {
+    ///
+    /// `take_role` returns the role that the server has afterwards. The server calls
+    /// [`Self::end_term`] whenever it leaves a term, also at the request of gossip.
+    pub fn apply(&self, take_role: &mut dyn FnMut(RoleRequest) -> Role) {
         self.refresh_view();
-        if let Some(stays_primary) = self.ended_term() {
-            server.end_term(stays_primary);
+        if let Some(role) = self.role_after_term() {
+            take_role(RoleRequest::Exactly(role));
         }
         let mut state = self.state.lock();
         let starts_term = state.term.is_none() && state.may_start_term(monotonic_ms());
@@ -55,13 +59,15 @@ impl Consensus {
             state.term = Some(Term::new(&record, copies_min, monotonic_ms()));
             tracing::info!("Starting term {} as the primary of this shard", record.term);
         }
-        let (plan, term) = (self.plan(&state), state.started_term);
+        let (plan, term) = (self.plan(&state), state.term.as_ref().map(|it| it.record().term));
         drop(state);
         self.execute(plan);
-        server.apply_cluster_role();
-        let start_offset = starts_term.then(|| server.start_term(term));
+        let role = take_role(RoleRequest::FromCluster { term });
+        let start_offset = starts_term.then(|| self.host.log_end());
         self.refresh_view();
         let mut state = self.state.lock();
+        // Gossip may have just moved this node to another shard, so that the term did not start.
+        state.term.take_if(|_| role.term() != term);
         if let Some((term, offset)) = state.term.as_mut().zip(start_offset) {
             term.start(offset);
             self.host.committed(term.committed());
@@ -154,12 +160,14 @@ impl Consensus {
         }
     }
 
-    /// If the server's term is over, returns whether it stays the primary in the default mode.
-    fn ended_term(&self) -> Option<bool> {
+    /// If the server's term is over, returns its next role. It stays the primary if the cluster has
+    /// returned to the default mode without a later term.
+    fn role_after_term(&self) -> Option<Role> {
         let state = self.state.lock();
         let ended = state.term.as_ref().filter(|_| state.active_term().is_none())?.record().term;
         let last = state.metadata.as_ref().and_then(|it| it.shards.get(&state.view.shard));
-        Some(last.is_some_and(|record| record.term == ended))
+        let is_last = last.is_some_and(|record| record.term == ended);
+        Some(if is_last { Role::Primary(None) } else { Role::Deposed })
     }
 
     fn plan(&self, state: &State) -> Plan {

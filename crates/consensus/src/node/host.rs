@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use futures_util::future::BoxFuture;
 use tsubame_cluster::NodeId;
 use tsubame_cluster::bus::BusHost;
+use tsubame_cluster::role::Role;
 use tsubame_config::SendUnknownExtension;
 
 use crate::shared::{Blob, Section};
@@ -110,15 +111,12 @@ pub trait Host: BusHost {
     fn apply_exclusively(&self) -> BoxFuture<'_, ()>;
 }
 
-/// Changes the role of a server in which no command is running.
-pub trait ServerRole {
-    /// Stops holding replies for commits, and calls [`super::Consensus::end_term`]. Unless the
-    /// server `stays_primary`, the replies that are still held must never be sent.
-    fn end_term(&mut self, stays_primary: bool);
-
-    /// Takes the replication role that the cluster state requires.
-    fn apply_cluster_role(&mut self);
-
-    /// Starts holding replies for commits. Returns the end of the log, which is not 0.
-    fn start_term(&mut self, term: u64) -> u64;
+/// The role that [`super::Consensus::apply`] asks the server to take.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RoleRequest {
+    Exactly(Role),
+    /// The role that [`tsubame_cluster::state::Cluster::role`] returns for `term`.
+    FromCluster {
+        term: Option<u64>,
+    },
 }

@@ -8,8 +8,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tsubame_cluster::bus::{AuthPolicy, BusHost, PolicyWatch, RpcStream};
+use tsubame_cluster::role::{Effect, Role, transition};
 use tsubame_cluster::settings::ClusterSettings;
-use tsubame_cluster::state::{ReplState, Role};
+use tsubame_cluster::state::ReplState;
 use tsubame_cluster::{ClusterHandle, NodeId, SlotSet, TermStart};
 use tsubame_transport::tls::TlsContext;
 
@@ -17,8 +18,8 @@ use super::deployment::{Setup, TIMEOUT_MS};
 use super::process::{Address, Packet, Socket};
 use crate::env::{self, DiskState, Port, now_ms};
 use crate::{
-    Admission, Blob, Consensus, ConsensusError, Fault, Fsync, Host, LoadedData, Origin, Section,
-    ServerRole,
+    Admission, Blob, Consensus, ConsensusError, Fault, Fsync, Host, LoadedData, Origin,
+    RoleRequest, Section,
 };
 
 const RECONNECT_MS: u64 = 100;
@@ -45,7 +46,7 @@ pub(super) struct Data {
     pub(super) input: Vec<(Socket, Packet)>,
     pub(super) has_exited: bool,
     id: String,
-    role: Option<Role>,
+    role: Role,
     has_new_role: bool,
     /// The commit offset, during a term.
     committed: Option<usize>,
@@ -80,6 +81,11 @@ impl Data {
             .for_each(Socket::close);
         self.is_streaming = false;
     }
+
+    fn relink(&mut self, role: Role) {
+        self.close_links();
+        self.role = role;
+    }
 }
 
 impl Server {
@@ -89,7 +95,7 @@ impl Server {
 
     pub(super) fn load(&self, consensus: &Arc<Consensus>) {
         self.consensus.get_or_init(|| Arc::downgrade(consensus));
-        self.apply_role();
+        self.apply_cluster_role();
         let mut data = self.data.lock();
         (data.id, data.log) = env::disk(|it| (it.aof_id.clone(), it.aof.clone()));
         if data.id.is_empty() {
@@ -146,7 +152,7 @@ impl Server {
     pub(super) fn step(&self) {
         if !self.is_blocked() {
             if std::mem::take(&mut self.data.lock().has_new_role) {
-                self.apply_role();
+                self.apply_cluster_role();
             }
             let input = std::mem::take(&mut self.data.lock().input);
             input.into_iter().for_each(|(socket, packet)| self.receive(socket, packet));
@@ -218,7 +224,7 @@ impl Server {
             self.consensus().ack().inspect(|ack| socket.send(Packet::Ack(*ack)));
         } else if data.primary_link.is_none()
             && data.next_connect_ms <= now_ms()
-            && let Some(Role::Replica { ip, .. }) = data.role.clone()
+            && let Role::Replica(upstream) = data.role.clone()
         {
             data.next_connect_ms = now_ms() + RECONNECT_MS;
             let log = data.log.clone();
@@ -226,7 +232,8 @@ impl Server {
             let Ok(term) = self.consensus().required_term() else { return };
             let request = Packet::Psync(*self.cluster.map().my_id(), term, log);
             self.data.lock().is_reading = true;
-            self.data.lock().primary_link = Some(self.address.connect(&ip, Port::Client, request));
+            self.data.lock().primary_link =
+                Some(self.address.connect(&upstream.host, Port::Client, request));
         }
     }
 
@@ -236,7 +243,7 @@ impl Server {
         let is_from_primary = data.primary_link.as_ref().is_some_and(|it| it.id == socket.id);
         match packet {
             Packet::Psync(_, term, _)
-                if data.role != Some(Role::Primary) || term.is_some() && term != active_term =>
+                if data.role.is_replica() || term.is_some() && term != active_term =>
             {
                 socket.close();
             }
@@ -289,41 +296,45 @@ impl Server {
         (data.fsync, data.hung_ms, data.has_aof_error) = (None, None, false);
     }
 
-    fn apply_role(mut self: &Self) {
-        let role = self.cluster.with_deferred_save(|cluster, _| cluster.role());
-        if role.is_some() && role != self.data.lock().role {
-            if role != Some(Role::Primary) {
-                self.end_term(false);
+    fn apply_cluster_role(&self) {
+        let term = self.data.lock().role.term();
+        self.take_role(RoleRequest::FromCluster { term });
+    }
+
+    fn take_role(&self, request: RoleRequest) -> Role {
+        let old = self.data.lock().role.clone();
+        let new = match request {
+            RoleRequest::Exactly(role) => Some(role),
+            RoleRequest::FromCluster { term } => self.cluster.read(|cluster| cluster.role(term)),
+        };
+        let Some(new) = new else { return old };
+        transition(&old, &new).into_iter().for_each(|effect| self.perform(effect, &new));
+        self.data.lock().role.clone()
+    }
+
+    fn perform(&self, effect: Effect, new: &Role) {
+        match effect {
+            Effect::EndTerm { .. } => {
+                self.consensus().end_term();
+                let mut data = self.data.lock();
+                data.role = Role::Primary(None);
+                data.committed = None;
+                data.held.clear();
             }
-            let mut data = self.data.lock();
-            data.close_links();
-            data.role.clone_from(&role);
+            Effect::Follow { .. } => self.data.lock().relink(new.clone()),
+            Effect::Promote { .. } => self.data.lock().relink(Role::Primary(None)),
+            // The only replies that wait here are those of a term.
+            Effect::ReleaseClients => {}
+            Effect::ClaimSlots => self.cluster.with_deferred_save(|it, now| it.on_promoted(now)),
+            Effect::StartTerm(term) => {
+                let mut data = self.data.lock();
+                let start = TermStart { term, offset: data.log.len() as u64 };
+                data.role = Role::Primary(Some(term));
+                data.id = start.to_id(env::random() as u32);
+                data.committed = Some(0);
+                data.log.push(env::random());
+            }
         }
-        if role == Some(Role::Primary) {
-            self.cluster.with_deferred_save(|cluster, now| cluster.on_promoted(now));
-        }
-    }
-}
-
-impl ServerRole for &Server {
-    fn end_term(&mut self, _: bool) {
-        if self.data.lock().committed.is_some() {
-            self.consensus().end_term();
-            let mut data = self.data.lock();
-            (data.committed, data.held) = (None, Vec::new());
-        }
-    }
-
-    fn apply_cluster_role(&mut self) {
-        self.apply_role();
-    }
-
-    fn start_term(&mut self, term: u64) -> u64 {
-        let mut data = self.data.lock();
-        data.id = TermStart { term, offset: data.log.len() as u64 }.to_id(env::random() as u32);
-        data.committed = Some(0);
-        data.log.push(env::random());
-        data.log.len() as u64
     }
 }
 
@@ -398,13 +409,13 @@ impl Host for Server {
         self.data.lock().wants_ack = true;
     }
 
-    fn apply_exclusively(mut self: &Self) -> BoxFuture<'_, ()> {
+    fn apply_exclusively(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             tokio::time::sleep(Duration::from_millis(env::below(30))).await;
             while self.is_blocked() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            self.consensus().apply(&mut self);
+            self.consensus().apply(&mut |request| self.take_role(request));
         })
     }
 }
@@ -416,7 +427,7 @@ impl BusHost for Server {
 
     fn repl_state(&self) -> ReplState {
         let data = self.data.lock();
-        let (offset, is_primary) = (data.log.len() as u64, data.role == Some(Role::Primary));
+        let (offset, is_primary) = (data.log.len() as u64, !data.role.is_replica());
         ReplState {
             offset,
             branch_offset: None,

@@ -324,15 +324,15 @@ fn write_replica_wait_fields(out: &mut InfoWriter<'_>) {
 /// Writes the fields that only a replica reports.
 fn write_replica_fields(out: &mut InfoWriter<'_>, primary: &Primary, end: u64) {
     let config = &out.server.config;
-    let is_up = primary.link == LinkState::Connected;
+    let is_up = primary.link.state == LinkState::Connected;
     let seconds_since = |then_ms: u64| (monotonic_ms().saturating_sub(then_ms) / 1000) as i64;
     let (last_io_s, down_s) =
-        (seconds_since(primary.last_io_ms), seconds_since(primary.down_since_ms));
+        (seconds_since(primary.link.last_io_ms), seconds_since(primary.link.down_since_ms));
     out.field("master_host", &primary.host);
     out.field("master_port", primary.port);
     out.field("master_link_status", if is_up { "up" } else { "down" });
     out.field("master_last_io_seconds_ago", if is_up { last_io_s } else { -1 });
-    let sync = match primary.link {
+    let sync = match primary.link.state {
         LinkState::Sync { received, total } => Some((received, total)),
         _ => None,
     };

@@ -6,6 +6,7 @@ use rand::Rng;
 
 use super::{Simulation, with_seeds};
 use crate::message::NodeFlags;
+use crate::role::Role;
 use crate::state::{AdminError, FailoverMode, SetSlot};
 
 /// Builds three primaries with the given number of replicas each. Node `n` replicates `n % 3`.
@@ -26,7 +27,7 @@ pub(super) fn with_replicas(sim: Simulation, replicas_per_primary: usize) -> Sim
 
 pub(super) fn is_primary(sim: &Simulation, node: usize) -> bool {
     let sim_node = &sim.nodes[node];
-    sim_node.cluster.myself().is_voting() && sim_node.primary_port.is_none()
+    sim_node.cluster.myself().is_voting() && sim_node.primary_port().is_none()
 }
 
 pub(super) fn is_healthy(sim: &Simulation) -> bool {
@@ -47,7 +48,7 @@ fn replica_is_promoted_soon_after_the_node_timeout() {
         // The old primary returns and becomes a replica.
         sim.restart(0);
         sim.run_until(10_000, |sim| is_healthy(sim) && !is_primary(sim, 0));
-        assert_eq!(sim.nodes[0].primary_port, Some(7003));
+        assert_eq!(sim.nodes[0].primary_port(), Some(7003));
     });
     let mut times = times.into_inner();
     times.sort_unstable();
@@ -95,7 +96,7 @@ fn replica_with_the_highest_offset_wins() {
     with_seeds(10, |sim| {
         let mut sim = with_replicas(sim, 3);
         // One replica is disconnected from its primary and has less data than the others.
-        sim.nodes[3].primary_port = None;
+        sim.nodes[3].role = Role::Primary(None);
         sim.nodes[3].offset = 1;
         sim.kill(0);
         sim.run_until(10_000, |sim| is_primary(sim, 6) || is_primary(sim, 9) || is_primary(sim, 3));
@@ -150,7 +151,7 @@ fn new_primary_that_fails_immediately_is_replaced() {
         sim.run_until(10_000, |sim| is_primary(sim, 3) || is_primary(sim, 6));
         let (first, second) = if is_primary(&sim, 3) { (3, 6) } else { (6, 3) };
         let port = Some(7000 + first as u16);
-        sim.run_until(10_000, |sim| sim.nodes[second].primary_port == port);
+        sim.run_until(10_000, |sim| sim.nodes[second].primary_port() == port);
         sim.kill(first);
         sim.run_until(10_000, |sim| is_primary(sim, second));
     });
@@ -185,7 +186,7 @@ fn manual_failover_loses_no_writes_or_times_out() {
         sim.flush(3);
         sim.run_until(2000, |sim| is_primary(sim, 3));
         assert!(sim.nodes[3].offset >= sim.nodes[0].offset, "the new primary has all writes");
-        sim.run_until(2000, |sim| is_healthy(sim) && sim.nodes[0].primary_port == Some(7003));
+        sim.run_until(2000, |sim| is_healthy(sim) && sim.nodes[0].primary_port() == Some(7003));
         assert!(!sim.nodes[0].writes_paused);
 
         // A primary resumes writes if its replica cannot be elected.
@@ -233,10 +234,11 @@ fn replica_migrates_to_an_orphaned_primary() {
         sim.kill(4);
         sim.kill(7);
         sim.run_until(30_000, |sim| {
-            sim.live_nodes().any(|node| sim.nodes[node].primary_port == Some(7001))
+            sim.live_nodes().any(|node| sim.nodes[node].primary_port() == Some(7001))
         });
         sim.run(10_000);
-        let replicas = sim.live_nodes().filter(|node| sim.nodes[*node].primary_port == Some(7001));
+        let replicas =
+            sim.live_nodes().filter(|node| sim.nodes[*node].primary_port() == Some(7001));
         assert_eq!(replicas.count(), 1);
     });
 }
@@ -771,7 +773,7 @@ fn stale_heartbeat_does_not_restore_lost_slots() {
 fn primary_that_restarts_empty_is_replaced_by_the_best_replica() {
     with_seeds(4, |sim| {
         let mut sim = with_replicas(sim, 2);
-        sim.nodes[3].primary_port = None;
+        sim.nodes[3].role = Role::Primary(None);
         sim.nodes[3].offset = 5;
         sim.nodes[3].last_primary_contact = Some(sim.now);
         let before = sim.nodes[6].offset;
@@ -781,7 +783,7 @@ fn primary_that_restarts_empty_is_replaced_by_the_best_replica() {
         sim.restart(0);
         sim.run_until(3000, |sim| is_primary(sim, 6));
         assert!(sim.nodes[6].offset >= before);
-        sim.run_until(10_000, |sim| is_healthy(sim) && sim.nodes[0].primary_port == Some(7006));
+        sim.run_until(10_000, |sim| is_healthy(sim) && sim.nodes[0].primary_port() == Some(7006));
     });
 }
 
@@ -846,7 +848,7 @@ fn new_primary_that_restarts_empty_is_replaced_by_the_old_one() {
         assert_eq!(result, Err(AdminError::Recovering));
         sim.run_until(3000, |sim| is_primary(sim, 0));
         assert!(before > 0 && sim.nodes[0].offset >= before);
-        sim.run_until(10_000, |sim| is_healthy(sim) && sim.nodes[3].primary_port == Some(7000));
+        sim.run_until(10_000, |sim| is_healthy(sim) && sim.nodes[3].primary_port() == Some(7000));
     });
 }
 
@@ -871,7 +873,7 @@ fn muted_primary_does_not_replace_a_successor_with_less_data() {
             sim.run(100);
             assert!(is_primary(&sim, 3));
         }
-        assert!(is_healthy(&sim) && sim.nodes[0].primary_port == Some(7003));
+        assert!(is_healthy(&sim) && sim.nodes[0].primary_port() == Some(7003));
     });
 }
 

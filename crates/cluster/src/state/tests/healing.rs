@@ -141,7 +141,7 @@ fn node_that_returns_empty_takes_the_place_of_its_predecessor() {
                 sim.run_until(4 * NODE_TIMEOUT, |sim| {
                     is_healthy(sim) && sim.nodes[1].cluster.find(&old).is_none()
                 });
-                assert_eq!(sim.nodes[node].primary_port, Some(7000 + other as u16));
+                assert_eq!(sim.nodes[node].primary_port(), Some(7000 + other as u16));
                 assert!(sim.nodes[node].offset >= offset);
             }
         });
@@ -164,7 +164,7 @@ fn node_that_returns_empty_waits_while_its_shard_has_no_primary() {
             sim.run(100);
         }
         sim.partition.clear();
-        sim.run_until(10 * NODE_TIMEOUT, |sim| sim.nodes[0].primary_port == Some(7003));
+        sim.run_until(10 * NODE_TIMEOUT, |sim| sim.nodes[0].primary_port() == Some(7003));
     });
 }
 
@@ -222,7 +222,7 @@ fn predecessor_is_known_after_a_restart_of_the_primaries() {
             sim.restart(node);
         }
         sim.meet(3, 1);
-        sim.run_until(4 * NODE_TIMEOUT, |sim| sim.nodes[3].primary_port == Some(7000));
+        sim.run_until(4 * NODE_TIMEOUT, |sim| sim.nodes[3].primary_port() == Some(7000));
     });
 }
 

@@ -11,8 +11,9 @@ use super::writes::Writes;
 use crate::message::{Body, Message, NodeFlags};
 use crate::node::LinkId;
 use crate::nodes_conf::NodesConf;
+use crate::role::{Effect, Role, transition};
 use crate::settings::{ClusterSettings, Millis};
-use crate::state::{Cluster, Output, ReplState, Role, TICK};
+use crate::state::{Cluster, Output, ReplState, TICK};
 use crate::{SLOTS, SlotSet};
 
 pub(super) struct SimNode {
@@ -20,8 +21,8 @@ pub(super) struct SimNode {
     pub(super) alive: bool,
     pub(super) saved: NodesConf,
     pub(super) lost_slots: Vec<SlotSet>,
-    /// The port of the primary that the simulated server replicates.
-    pub(super) primary_port: Option<u16>,
+    /// The role of the simulated server.
+    pub(super) role: Role,
     /// The replication offset that the server has written or applied.
     pub(super) offset: u64,
     pub(super) writes: Writes,
@@ -39,6 +40,13 @@ pub(super) struct SimNode {
     /// The node is reachable at this address and at its hostname.
     ip: String,
     settings: ClusterSettings,
+}
+
+impl SimNode {
+    /// Returns the port of the primary that the simulated server replicates.
+    pub(super) fn primary_port(&self) -> Option<u16> {
+        self.role.upstream().map(|upstream| upstream.port)
+    }
 }
 
 /// One end of a connection: the node and its link.
@@ -130,7 +138,7 @@ impl Simulation {
             alive: true,
             saved,
             lost_slots: Vec::new(),
-            primary_port: None,
+            role: Role::default(),
             offset: 0,
             writes: Writes::default(),
             writes_paused: false,
@@ -202,8 +210,8 @@ impl Simulation {
         let seed = self.rng.random();
         let sim_node = &mut self.nodes[node];
         sim_node.alive = true;
-        (sim_node.primary_port, sim_node.last_primary_contact, sim_node.writes_paused) =
-            (None, None, false);
+        sim_node.role = Role::default();
+        (sim_node.last_primary_contact, sim_node.writes_paused) = (None, false);
         sim_node.cluster =
             Cluster::load(&sim_node.saved, Arc::new(sim_node.settings.clone()), seed, self.now);
         self.flush(node);
@@ -334,7 +342,7 @@ impl Simulation {
     fn replicate(&mut self, node: usize) {
         let now = self.now;
         let sim_node = &self.nodes[node];
-        let primary = sim_node.primary_port.map(|port| usize::from(port - PORT));
+        let primary = sim_node.primary_port().map(|port| usize::from(port - PORT));
         let are_linked = |primary_index: &usize| {
             !self.is_partitioned(node, *primary_index)
                 && ![node, *primary_index].iter().any(|end| self.muted.contains(end))
@@ -354,7 +362,7 @@ impl Simulation {
                 (sim_node.offset, sim_node.last_primary_contact) = (offset, Some(now));
                 is_streaming = true;
             }
-        } else if sim_node.primary_port.is_none()
+        } else if sim_node.primary_port().is_none()
             && !sim_node.writes_paused
             && sim_node.cluster.is_ok()
             && sim_node.cluster.myself().is_primary()
@@ -376,7 +384,7 @@ impl Simulation {
             branch_offset: None,
             offset,
             last_change: offset,
-            is_primary: sim_node.primary_port.is_none(),
+            is_primary: sim_node.primary_port().is_none(),
             data_age: sim_node.last_primary_contact.map(|last_contact| now - last_contact),
             is_streaming,
             is_loading,
@@ -395,18 +403,20 @@ impl Simulation {
         if self.nodes[node].cluster.is_elected() {
             self.record_promotion(node);
         }
-        let sim_node = &mut self.nodes[node];
-        match sim_node.cluster.role() {
-            None => {}
-            Some(Role::Primary) => {
-                sim_node.primary_port = None;
-                sim_node.cluster.on_promoted(now);
-            }
-            Some(Role::Standby) => unreachable!("gossip decides in the simulation"),
-            Some(Role::Replica { port, .. }) if sim_node.primary_port == Some(port) => {}
-            Some(Role::Replica { port, .. }) => {
-                (sim_node.primary_port, sim_node.last_primary_contact) = (Some(port), None);
-                self.close_data_links(node);
+        let Some(new) = self.nodes[node].cluster.role(None) else { return };
+        for effect in transition(&self.nodes[node].role, &new) {
+            let sim_node = &mut self.nodes[node];
+            match effect {
+                Effect::Follow { is_same_node } => {
+                    sim_node.role = new.clone();
+                    sim_node.last_primary_contact.take_if(|_| !is_same_node);
+                }
+                Effect::ReleaseClients => self.close_data_links(node),
+                Effect::Promote { .. } => sim_node.role = Role::Primary(None),
+                Effect::ClaimSlots => sim_node.cluster.on_promoted(now),
+                Effect::EndTerm { .. } | Effect::StartTerm(_) => {
+                    unreachable!("gossip decides in the simulation")
+                }
             }
         }
     }
