@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tsubame_base::shard::WakeSet;
-use tsubame_base::sys::monotonic_ms;
+use tsubame_base::sys::{monotonic_ms, unix_ms};
+use tsubame_cluster::ClusterHandle;
 use tsubame_cluster::role::Role;
-use tsubame_cluster::{ClusterHandle, NodeId};
 use tsubame_config::{AppendFsync, ClusterConsistency, Config};
 use tsubame_consensus::{
-    Blob, Consensus, ConsensusError, Fault, Fsync, LoadedData, Options, Origin, RoleRequest,
-    Section,
+    Blob, Consensus, ConsensusError, Fault, Fsync, LoadedData, Observation, Options, Origin,
+    RoleRequest, Section,
 };
 
 use super::cluster::{Host, request_cluster_role};
@@ -85,6 +85,14 @@ fn position(server: &Server) -> (String, u64) {
     (server.replication.history().id.to_string(), server.engine.oplog.end())
 }
 
+fn disk_fault(server: &Server) -> Option<Fault> {
+    let is_hung = Persistence::of(server).aof.blocked_for_ms() > server.config.node_timeout_ms();
+    match is_hung || server.status.is_rejecting(RejectReason::AofWriteFailed) {
+        true => Some(Fault::Disk),
+        false => server.status.is_rejecting(RejectReason::SaveFailed).then_some(Fault::Snapshot),
+    }
+}
+
 impl tsubame_consensus::Host for Host {
     fn log_end(&self) -> u64 {
         self.server.engine.oplog.end()
@@ -110,46 +118,31 @@ impl tsubame_consensus::Host for Host {
         }
     }
 
-    fn disk_fault(&self) -> Option<Fault> {
-        let (server, status) = (&self.server, &self.server.status);
-        let is_hung =
-            Persistence::of(server).aof.blocked_for_ms() > server.config.node_timeout_ms();
-        match is_hung || status.is_rejecting(RejectReason::AofWriteFailed) {
-            true => Some(Fault::Disk),
-            false => status.is_rejecting(RejectReason::SaveFailed).then_some(Fault::Snapshot),
-        }
-    }
-
-    fn is_persistent(&self) -> bool {
-        let config = &self.server.config;
-        config.appendonly.get() || !config.save.get().is_empty() || !config.backup_url.is_empty()
-    }
-
-    fn has_long_command(&self) -> bool {
-        let seen_ms = self.server.status.long_barrier_ms.load(Ordering::Relaxed);
-        self.server.engine.store.lock_table.has_owners()
-            || monotonic_ms() < seen_ms + SLICE_INTERVAL_MS
-    }
-
-    fn is_paused(&self) -> bool {
-        self.server.pause.kind(tsubame_base::sys::unix_ms()) == Some(PauseKind::All)
-    }
-
-    fn silent_replicas(&self) -> Vec<NodeId> {
-        let since_ms = monotonic_ms().saturating_sub(self.server.config.node_timeout_ms() / 2);
-        (self.server.replication.replicas().into_iter())
-            .filter(|it| it.state() == ReplicaState::Online)
-            .filter(|it| it.last_input_ms.load(Ordering::Relaxed) < since_ms)
-            .filter_map(|it| it.node)
-            .collect()
-    }
-
-    fn awaited_offset(&self) -> Option<u64> {
-        let replication = &self.server.replication;
+    fn observe(&self) -> Observation {
+        let server = &*self.server;
+        let Server { config, replication, slot_migrations, status, .. } = server;
+        let now_ms = monotonic_ms();
+        let mut online = replication.replicas();
+        online.retain(|it| it.state() == ReplicaState::Online);
+        let since_ms = now_ms.saturating_sub(config.node_timeout_ms() / 2);
+        let silent = online.iter().filter(|it| it.last_input_ms.load(Ordering::Relaxed) < since_ms);
         // With a failing AOF, this node withholds its acknowledgements.
         let is_reading = replication.is_reading.load(Ordering::Relaxed)
-            && !self.server.status.is_rejecting(RejectReason::AofWriteFailed);
-        is_reading.then(|| replication.received.load(Ordering::Relaxed))
+            && !status.is_rejecting(RejectReason::AofWriteFailed);
+        Observation {
+            disk_fault: disk_fault(server),
+            is_persistent: config.appendonly.get()
+                || !config.save.get().is_empty()
+                || !config.backup_url.is_empty(),
+            has_long_command: server.engine.store.lock_table.has_owners()
+                || now_ms < status.long_barrier_ms.load(Ordering::Relaxed) + SLICE_INTERVAL_MS,
+            is_paused: server.pause.kind(unix_ms()) == Some(PauseKind::All),
+            is_migrating: slot_migrations.is_any_running(true)
+                || slot_migrations.is_any_running(false),
+            online_replicas: online.iter().filter_map(|it| it.node).collect(),
+            silent_replicas: silent.filter_map(|it| it.node).collect(),
+            awaited_offset: is_reading.then(|| replication.received.load(Ordering::Relaxed)),
+        }
     }
 
     fn greet(&self, (host, port): (String, u16)) -> BoxFuture<'_, bool> {
@@ -160,16 +153,6 @@ impl tsubame_consensus::Host for Host {
                 Err(_) => false,
             }
         })
-    }
-
-    fn online_replicas(&self) -> Vec<NodeId> {
-        let replicas = self.server.replication.replicas().into_iter();
-        replicas.filter(|it| it.state() == ReplicaState::Online).filter_map(|it| it.node).collect()
-    }
-
-    fn is_migrating(&self) -> bool {
-        let migrations = &self.server.slot_migrations;
-        migrations.is_any_running(true) || migrations.is_any_running(false)
     }
 
     fn entry_names(&self, section: Section) -> Result<Vec<Blob>, ConsensusError> {

@@ -40,6 +40,6 @@ pub use message::Origin;
 pub use metadata::{Change, Member, Metadata, Mode};
 pub use node::{
     Ack, Admission, Consensus, Fence, Fsync, GroupNode, GroupOptions, GroupView, Host, LoadedData,
-    Operation, Options, Report, RoleRequest, ShardState, is_member_directory,
+    Observation, Operation, Options, Report, RoleRequest, ShardState, is_member_directory,
 };
 pub use shared::{Blob, Entries, SHARED_BYTES_MAX, Section, SharedConfig};

@@ -209,7 +209,8 @@ impl Consensus {
 
     fn update_frozen_topology(&self) {
         let applied = self.state.lock().applied.clone();
-        let frozen = applied.filter(|it| it.mode == Mode::Enabling && !self.host.is_migrating());
+        let frozen =
+            applied.filter(|it| it.mode == Mode::Enabling && !self.host.observe().is_migrating);
         let topology = frozen.and_then(|metadata| {
             Some((metadata.mode_version, self.cluster.read(Topology::new).ok()?.hash()))
         });

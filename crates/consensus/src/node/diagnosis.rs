@@ -41,7 +41,7 @@ impl Consensus {
 
     /// Returns the fault that does not depend on other nodes.
     pub(super) fn local_fault(&self) -> Option<Fault> {
-        if self.host.is_stalled() { Some(Fault::Stalled) } else { self.host.disk_fault() }
+        if self.host.is_stalled() { Some(Fault::Stalled) } else { self.host.observe().disk_fault }
     }
 
     pub(super) fn review_health(&self, state: &mut State, local: Option<Fault>, now_ms: u64) {

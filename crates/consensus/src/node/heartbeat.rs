@@ -128,8 +128,9 @@ impl Consensus {
                 }
                 _ => false,
             };
+            let server = self.host.observe();
             self.state.lock().health.is_own_port_silent =
-                is_silent && !self.host.is_paused() && !self.host.has_long_command();
+                is_silent && !server.is_paused && !server.has_long_command;
             sleep(time_limit / 2).await;
             if timeout(time_limit, self.wait_for(if_needed)).await.is_err() {
                 self.state.lock().health.is_own_port_silent = false;
@@ -144,7 +145,7 @@ impl Consensus {
         let term = state.record()?.term;
         let (primary, _) = state.answers.get(node).filter(|it| it.0.active_term() == Some(term))?;
         let is_unheard = primary.silent_replicas.contains(&state.view.me);
-        let overdue = (self.host.awaited_offset())
+        let overdue = (self.host.observe().awaited_offset)
             .filter(|offset| *offset < primary.offset || is_unheard)
             .filter(|_| !primary.has_long_command && !primary.is_paused)
             .map(|offset| (term, offset));

@@ -56,7 +56,33 @@ pub enum Fsync {
     UpTo(u64),
 }
 
+/// The state of the server that the service polls.
+#[derive(Debug, Clone, Default)]
+pub struct Observation {
+    /// What keeps the server itself from committing writes, apart from a stalled worker. I/O counts
+    /// once it has taken the node timeout.
+    pub disk_fault: Option<Fault>,
+    /// The server is configured to save or back up its data.
+    pub is_persistent: bool,
+    /// A long command runs, for which the stream of a primary may wait.
+    pub has_long_command: bool,
+    /// All commands are paused, including the handshake of a replica.
+    pub is_paused: bool,
+    /// Slots are being imported or exported.
+    pub is_migrating: bool,
+    /// The nodes that receive the replication stream of this server.
+    pub online_replicas: Vec<NodeId>,
+    /// Those that have sent nothing for half the node timeout, although they acknowledge each
+    /// heartbeat.
+    pub silent_replicas: Vec<NodeId>,
+    /// The offset at which a replica waits for more of the stream, if it is reading that. It is 0
+    /// from an attempt to connect until the primary's first reply.
+    pub awaited_offset: Option<u64>,
+}
+
 /// The service may hold its own lock during a call, so a method must not call the service.
+///
+/// Each commit or fsync reads the first three methods, so they are not part of the [`Observation`].
 pub trait Host: BusHost {
     fn log_end(&self) -> u64;
 
@@ -64,35 +90,10 @@ pub trait Host: BusHost {
 
     fn fsync(&self) -> Fsync;
 
-    /// Returns what keeps the server itself from committing writes, apart from a stalled worker.
-    /// I/O counts once it has taken the node timeout.
-    fn disk_fault(&self) -> Option<Fault>;
-
-    /// Returns `true` if the server is configured to save or back up its data.
-    fn is_persistent(&self) -> bool;
-
-    /// Returns `true` while a long command runs, for which the stream of a primary may wait.
-    fn has_long_command(&self) -> bool;
-
-    /// Returns `true` while all commands are paused, including the handshake of a replica.
-    fn is_paused(&self) -> bool;
-
-    /// Returns the online replicas that have sent nothing for half the node timeout, although they
-    /// acknowledge each heartbeat.
-    fn silent_replicas(&self) -> Vec<NodeId>;
-
-    /// Returns the offset at which a replica waits for more of the stream, if it is reading that.
-    /// It is 0 from an attempt to connect until the primary's first reply.
-    fn awaited_offset(&self) -> Option<u64>;
+    fn observe(&self) -> Observation;
 
     /// Connects to a client port like a replica. Returns `true` if a request gets any reply.
     fn greet(&self, address: (String, u16)) -> BoxFuture<'_, bool>;
-
-    /// Returns the nodes that receive the replication stream of this server.
-    fn online_replicas(&self) -> Vec<NodeId>;
-
-    /// Returns `true` while slots are being imported or exported.
-    fn is_migrating(&self) -> bool;
 
     /// Returns the sorted names of the entries that sharing the section would replace. Fails if
     /// they are not known yet.

@@ -20,7 +20,7 @@ mod synced;
 mod voters;
 
 pub use commit::{Ack, Admission};
-pub use host::{Fsync, GroupOptions, Host, Options, RoleRequest};
+pub use host::{Fsync, GroupOptions, Host, Observation, Options, RoleRequest};
 pub use incarnation::{LoadedData, is_member_directory};
 pub use migration::Fence;
 pub use operation::Operation;

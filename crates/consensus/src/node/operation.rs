@@ -299,7 +299,7 @@ impl Consensus {
                 return Err(Refused(format!("Node {node} may have the keys of slot {slot}")));
             }
             // The keys of an unfinished import must not become visible.
-            if self.host.is_migrating() {
+            if self.host.observe().is_migrating {
                 return Err(ConsensusError::refused("A slot migration is in progress"));
             }
             let slots = Box::new(slots.difference(&slots.difference(&record.slots)));

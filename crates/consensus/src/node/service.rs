@@ -183,7 +183,7 @@ impl Consensus {
     }
 
     pub(super) fn refresh_view(&self) {
-        let (repl, is_migrating) = (self.host.repl_state(), self.host.is_migrating());
+        let (repl, is_migrating) = (self.host.repl_state(), self.host.observe().is_migrating);
         // Stored under the cluster lock, so that an older view cannot replace a newer one.
         self.cluster.read(|cluster| {
             let mut view = View::new(cluster, repl);
@@ -196,16 +196,16 @@ impl Consensus {
         let status = state.status(self.host.log_end(), self.raft.lock().incarnation());
         let replication_id = self.host.replication_id();
         let is_leader = self.voter().is_ok_and(|voter| voter.leads_majority());
-        let has_long_command = self.host.has_long_command();
+        let server = self.host.observe();
         Status {
             group: self.group_status(state),
             replication_id,
-            has_long_command,
-            is_paused: self.host.is_paused(),
-            silent_replicas: self.host.silent_replicas(),
+            has_long_command: server.has_long_command,
+            is_paused: server.is_paused,
+            silent_replicas: server.silent_replicas,
             is_empty_cache: status.offset == 0
                 && state.origin.as_ref().is_some_and(|it| !it.has_data)
-                && !self.host.is_persistent(),
+                && !server.is_persistent,
             is_leader,
             ..status
         }
@@ -276,7 +276,7 @@ impl Consensus {
             *election = Election::default();
             let (term, online) = (
                 term.as_mut().filter(|_| own.active_term().is_some())?,
-                self.host.online_replicas(),
+                self.host.observe().online_replicas,
             );
             let link_of = |member: &Member| match answers.get(&member.node) {
                 Some((status, _)) if status.has_replaced(member) => Link::Gone,

@@ -18,8 +18,8 @@ use super::deployment::{Setup, TIMEOUT_MS};
 use super::process::{Address, Packet, Socket};
 use crate::env::{self, DiskState, Port, now_ms};
 use crate::{
-    Admission, Blob, Consensus, ConsensusError, Fault, Fsync, Host, LoadedData, Origin,
-    RoleRequest, Section,
+    Admission, Blob, Consensus, ConsensusError, Fault, Fsync, Host, LoadedData, Observation,
+    Origin, RoleRequest, Section,
 };
 
 const RECONNECT_MS: u64 = 100;
@@ -355,44 +355,25 @@ impl Host for Server {
         }
     }
 
-    fn disk_fault(&self) -> Option<Fault> {
-        (self.has_hung() || self.data.lock().has_aof_error).then_some(Fault::Disk)
-    }
-
-    fn is_persistent(&self) -> bool {
-        self.setup.persistence != Persistence::None
-    }
-
-    fn is_paused(&self) -> bool {
-        false
-    }
-
-    fn silent_replicas(&self) -> Vec<NodeId> {
+    fn observe(&self) -> Observation {
+        let (has_hung, is_blocked) = (self.has_hung(), self.is_blocked());
         let data = self.data.lock();
-        let replicas = data.replicas.iter().map(|it| it.1);
-        replicas.filter(|node| data.input_ms[node] + TIMEOUT_MS / 2 < now_ms()).collect()
-    }
-
-    fn awaited_offset(&self) -> Option<u64> {
-        let data = (!self.is_blocked()).then(|| self.data.lock())?;
+        let replicas = || data.replicas.iter().map(|it| it.1);
+        let is_silent = |node: &NodeId| data.input_ms[node] + TIMEOUT_MS / 2 < now_ms();
+        let is_reading = data.is_reading && !data.has_aof_error && !is_blocked;
         let offset = if data.is_streaming { data.log.len() as u64 } else { 0 };
-        (data.is_reading && !data.has_aof_error).then_some(offset)
+        Observation {
+            disk_fault: (has_hung || data.has_aof_error).then_some(Fault::Disk),
+            is_persistent: self.setup.persistence != Persistence::None,
+            online_replicas: replicas().collect(),
+            silent_replicas: replicas().filter(is_silent).collect(),
+            awaited_offset: is_reading.then_some(offset),
+            ..Observation::default()
+        }
     }
 
     fn greet(&self, (ip, _): (String, u16)) -> BoxFuture<'_, bool> {
         Box::pin(async move { env::greet(&ip).await })
-    }
-
-    fn has_long_command(&self) -> bool {
-        false
-    }
-
-    fn online_replicas(&self) -> Vec<NodeId> {
-        self.data.lock().replicas.iter().map(|it| it.1).collect()
-    }
-
-    fn is_migrating(&self) -> bool {
-        false
     }
 
     fn entry_names(&self, _: Section) -> Result<Vec<Blob>, ConsensusError> {
