@@ -189,7 +189,7 @@ pub(super) async fn past(
             0 => server.config.tls_port.get() as u16,
             port => port as u16,
         },
-        is_cluster: server.is_cluster,
+        is_cluster: server.is_cluster(),
         group_name: server.config.group_name.string(),
         is_replica: server.replication.is_replica(),
         is_loading: server.status.is_rejecting(RejectReason::Loading),

@@ -157,7 +157,7 @@ impl EventLog {
     pub(super) fn poll(&mut self, server: &Server) {
         let now = unix_ms();
         self.is_group = server.is_group();
-        if let Some(handle) = &server.cluster {
+        if let Some(handle) = server.cluster() {
             self.poll_cluster(handle, now);
         }
         let replication = ReplicationView::new(server);

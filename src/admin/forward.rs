@@ -60,7 +60,7 @@ impl From<ForwardError> for (StatusCode, String) {
 
 /// Returns the address of the node `id`, or `None` if it is this node.
 pub(super) fn find_node(server: &Server, id: &str) -> Result<Option<Address>, ForwardError> {
-    let handle = server.cluster.as_ref().ok_or(ForwardError::UnknownNode)?;
+    let handle = server.cluster().ok_or(ForwardError::UnknownNode)?;
     let id = NodeId::parse(id.as_bytes()).ok_or(ForwardError::UnknownNode)?;
     let node = handle.with_deferred_save(|cluster, _| {
         let node = cluster.node(cluster.find(&id)?);

@@ -58,7 +58,7 @@ pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeRespons
     if server.status.is_rejecting(RejectReason::Loading) {
         return unavailable("loading\n");
     }
-    if server.cluster.as_ref().is_some_and(|cluster| !cluster.map().has_assigned_slots()) {
+    if server.cluster().is_some_and(|cluster| !cluster.map().has_assigned_slots()) {
         return unavailable("has not joined a cluster\n");
     }
     if server.sharding().is_some_and(|it| it.read(|cluster| cluster.may_replace_node())) {
@@ -78,7 +78,7 @@ pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeRespons
         return unavailable("building search indexes\n");
     }
     // A rolling restart must not stop the next node before this one counts as a copy again.
-    let consensus = server.consensus.get().filter(|it| it.is_strong() || server.is_group());
+    let consensus = server.consensus().filter(|it| it.is_strong() || server.is_group());
     if let Some(Err(reason)) = consensus.map(|it| it.check_ready()) {
         return unavailable(reason);
     }

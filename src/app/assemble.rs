@@ -1,8 +1,8 @@
 //! Builds the shared state of the server.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, OnceLock};
 
 use mio::{Poll, Registry, Waker};
 use tsubame_acl::Users;
@@ -31,8 +31,8 @@ use crate::server::search::SearchIndexes;
 use crate::server::slot_migrations::SlotMigrations;
 use crate::server::tiering::Tiering;
 use crate::server::{
-    DatabaseStates, DebugSwitches, Engine, HeldMessages, HotKeyTracker, Listeners, Memory,
-    Messaging, Network, NodeStatus, PauseState, Placement, ReplyWaits, Server, Services,
+    DatabaseStates, DebugSwitches, Deployment, Engine, HeldMessages, HotKeyTracker, Listeners,
+    Memory, Messaging, Network, NodeStatus, PauseState, Placement, ReplyWaits, Server, Services,
     WorkerInput, Workers,
 };
 use crate::session::{ClientRegistry, WorkerMailbox};
@@ -96,9 +96,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             held: HeldMessages::default(),
         },
         pause: PauseState::default(),
-        is_cluster,
-        cluster,
-        consensus: OnceLock::new(),
+        deployment: Deployment::new(cluster, config.is_group()),
         debug: DebugSwitches::default(),
         network: Network { listeners: Listeners::default(), tls },
         databases: DatabaseStates::new(config.database_count()),

@@ -235,7 +235,7 @@ impl ServiceThreads {
         if replication.join().is_err() {
             tracing::error!("The replication thread panicked");
         }
-        if let (Some(bus), Some(cluster)) = (bus, &server.cluster) {
+        if let (Some(bus), Some(cluster)) = (bus, server.cluster()) {
             cluster.with(|cluster, _| cluster.record_shutdown(server.engine.oplog.end()));
             cluster.stop();
             if bus.join().is_err() {

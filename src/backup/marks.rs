@@ -157,7 +157,7 @@ impl Marks {
     /// was read. An imported slot is then complete, and the deletion of a lost one has not begun.
     fn read_position(&self, state: &mut MarkState) -> Mark {
         let oplog = &self.server.engine.oplog;
-        let Some(cluster) = &self.server.cluster else {
+        let Some(cluster) = self.server.cluster() else {
             let slots = Arc::new(SlotRanges::all());
             return Mark { time_ms: 0, offset: oplog.end(), slots, is_complete: true };
         };

@@ -137,7 +137,7 @@ fn check_can_start(server: &Server, url: &str) -> Result<Generation, State> {
         return Err(State::Standby);
     }
     // A restarted node considers itself a primary until it has heard from the cluster.
-    let is_confirmed = server.cluster.as_ref().is_none_or(|cluster| cluster.map().is_ok());
+    let is_confirmed = server.cluster().is_none_or(|cluster| cluster.map().is_ok());
     let is_ready = is_confirmed && !server.is_stopping();
     Generation::current(server).filter(|_| is_ready).ok_or(State::Waiting)
 }

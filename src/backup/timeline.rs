@@ -149,7 +149,7 @@ impl Timeline {
         });
         let (reader, history) = reader.await?;
         let generation = Persistence::of(&self.server).loading.generation();
-        let map = self.server.cluster.as_ref().map(|cluster| cluster.map());
+        let map = self.server.cluster().map(|cluster| cluster.map());
         let is_owned = |slot: &u16| map.as_ref().is_none_or(|map| map.is_owned_by_my_shard(*slot));
         self.uploaded_offset.set(reader.position());
         self.manifest.borrow_mut().ancestry = Some(Ancestry {
@@ -387,7 +387,7 @@ fn new_manifest(server: &Server) -> TimelineManifest {
     TimelineManifest {
         version: VERSION,
         id: new_id(unix_ms()),
-        node_id: server.cluster.as_ref().map(|cluster| cluster.map().my_id().to_string()),
+        node_id: server.cluster().map(|cluster| cluster.map().my_id().to_string()),
         databases: server.engine.store.databases(),
         renamed_commands: renamed_commands.collect(),
         tier: server.engine.store.is_tiered().then(|| TierLimits {

@@ -28,7 +28,7 @@ impl SharedCall {
     #[inline]
     pub(super) fn find(call @ Call { client, command, args, .. }: &Call<'_>) -> Option<Self> {
         let edit = command.spec.shared.filter(|_| !client.flags.intersects(ClientFlags::REPLAY))?;
-        let consensus = call.server().consensus.get()?.clone();
+        let consensus = call.server().consensus()?.clone();
         let section = (edit.section)(&consensus.shared_config(), args)?;
         Some(Self { consensus, section, run: edit.run })
     }

@@ -27,8 +27,7 @@ pub(super) fn watch_policy(server: &Arc<Server>) -> PolicyWatch {
     // rotation step.
     server.config.on_change(&names, move |config| {
         let Some(server) = weak_server.upgrade() else { return Ok(()) };
-        let has_shared =
-            server.consensus.get().is_some_and(|it| it.shared_config().has_been_used());
+        let has_shared = server.consensus().is_some_and(|it| it.shared_config().has_been_used());
         if has_shared && !bus_policy(config).is_required() {
             return Err(
                 "a cluster that has shared its configuration needs an authenticated bus".into()

@@ -132,7 +132,7 @@ pub fn start(server: Arc<Server>, prepared: PreparedNode) -> io::Result<JoinHand
 /// Applies changed settings to the cluster state immediately, instead of at the next tick of
 /// the bus.
 pub fn apply_cluster_settings(server: &Server) {
-    if let Some(cluster) = &server.cluster {
+    if let Some(cluster) = server.cluster() {
         apply_save_behavior(cluster, &server.config);
         cluster.with(|cluster, _| cluster.set_settings(Arc::new(settings(&server.config))));
     }
@@ -146,7 +146,7 @@ pub fn apply_cluster_role(server: &Server, log: &mut PendingWrites) {
 
 /// Like [`apply_cluster_role`], but a primary gets `term`.
 pub(super) fn request_cluster_role(server: &Server, log: &mut PendingWrites, term: Option<u64>) {
-    let Some(cluster) = &server.cluster else { return };
+    let Some(cluster) = server.cluster() else { return };
     if server.promotion_blocker().is_some() {
         // The election may have been won just before this replica became ineligible for
         // promotion.
@@ -313,7 +313,7 @@ impl BusHost for Host {
             }
             server.pause.set_until(PausePurpose::Failover, PauseKind::Write, until);
             let offset = server.engine.oplog.end();
-            if let Some(cluster) = &server.cluster {
+            if let Some(cluster) = server.cluster() {
                 cluster.with_deferred_save(|cluster, now| cluster.on_writes_paused(now, offset));
             }
             Ok(())
@@ -322,7 +322,7 @@ impl BusHost for Host {
     }
 
     fn accept_rpc(&self, stream: RpcStream) {
-        if let Some(consensus) = self.server.consensus.get() {
+        if let Some(consensus) = self.server.consensus() {
             consensus.accept(stream);
         }
     }

@@ -48,16 +48,16 @@ pub(super) fn start(
         unknown_extension: config.send_unknown_extension.get(),
     };
     let consensus = Consensus::start(options, cluster.clone(), host.clone())?;
-    let consensus = host.server.consensus.get_or_init(|| consensus);
+    host.server.deployment.set_consensus(consensus.clone());
     if config.is_group() {
         consensus.spawn(super::group::share_users(host.server.clone(), consensus.clone()));
     }
-    Ok(consensus.clone())
+    Ok(consensus)
 }
 
 /// Reports the data that was loaded at startup, before any replication link starts.
 pub fn record_loaded_data(server: &Server) {
-    if let Some(consensus) = server.consensus.get() {
+    if let Some(consensus) = server.consensus() {
         let is_from_aof = server.config.appendonly.get();
         let has_libraries = server.scripting.functions.get().libraries().next().is_some();
         let has_data = server.engine.store.has_keys() || has_libraries;
@@ -70,7 +70,7 @@ pub fn record_loaded_data(server: &Server) {
 
 /// Reports a clean shutdown, after replication has stopped and the AOF is closed.
 pub fn record_shutdown(server: &Server) {
-    if let Some(consensus) = server.consensus.get() {
+    if let Some(consensus) = server.consensus() {
         consensus.record_shutdown(position(server), syncs_always(&server.config));
     }
 }
@@ -186,7 +186,7 @@ impl tsubame_consensus::Host for Host {
 
     fn apply_exclusively(&self) -> BoxFuture<'_, ()> {
         let apply = |executor: &mut Executor| {
-            if let Some(consensus) = executor.server.consensus.get().cloned() {
+            if let Some(consensus) = executor.server.consensus().cloned() {
                 consensus.apply(&mut |request| take_role(executor, request));
             }
         };

@@ -254,7 +254,7 @@ fn request_shutdown_failover(server: &Server) -> bool {
     let has_legacy_replica = replicas.iter().any(|replica| replica.node.is_none());
     let is_caught_up =
         |replica: &&Arc<Replica>| replica.state() == ReplicaState::Online && replica.acked() == end;
-    let group = server.consensus.get().filter(|_| server.is_group()).and_then(|it| it.group_view());
+    let group = server.consensus().filter(|_| server.is_group()).and_then(|it| it.group_view());
     let is_fit = |id: &NodeId| {
         let mut members = group.iter().flat_map(|group| &group.nodes);
         members.all(|member| member.id != *id || member.is_usable) && may_succeed(server, id)
@@ -279,7 +279,7 @@ fn request_shutdown_failover(server: &Server) -> bool {
 fn may_succeed(server: &Server, replica: &NodeId) -> bool {
     let may_succeed =
         |it: &Cluster| it.find(replica).is_some_and(|key| it.failover_blocker(key).is_none());
-    server.cluster.as_ref().is_some_and(|cluster| cluster.read(may_succeed))
+    server.cluster().is_some_and(|cluster| cluster.read(may_succeed))
 }
 
 /// Returns the number of replicas that have not acknowledged the whole log, and still could.
@@ -385,7 +385,7 @@ fn notify_and_stop(server: &Server) {
 /// Returns `true` if this node is a voting primary, without which the cluster may go down.
 fn is_voting_primary(server: &Server) -> bool {
     let me = |cluster: &mut Cluster, _| cluster.node(cluster.my_key()).is_voting();
-    server.cluster.as_ref().is_some_and(|cluster| cluster.with(me))
+    server.cluster().is_some_and(|cluster| cluster.with(me))
 }
 
 fn log_shutdown_failure() {

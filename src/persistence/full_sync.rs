@@ -65,7 +65,7 @@ impl<'a> FullSync<'a> {
         let persistence = Persistence::of(self.server);
         let mode = config.repl_diskless_load.get();
         let is_empty = self.is_data_set_empty()?;
-        if let Some(consensus) = self.server.consensus.get() {
+        if let Some(consensus) = self.server.consensus() {
             consensus.withdraw_candidacy();
         }
         let received = match mode {
@@ -79,7 +79,7 @@ impl<'a> FullSync<'a> {
         if !replication.is_current(self.generation) {
             return Err(LoadError::Cancelled);
         }
-        if let Some(consensus) = self.server.consensus.get() {
+        if let Some(consensus) = self.server.consensus() {
             consensus.prepare_full_sync()?;
         }
         let bytes_total = received.as_ref().map_or(self.bytes_total, |file| file.len);
@@ -186,7 +186,7 @@ impl<'a> FullSync<'a> {
                 start_loading(&executor.server, bytes_total, true);
                 executor.server.replication.mark_data_discarded();
                 executor.stats.dirty.add(1);
-                if let Some(cluster) = &executor.server.cluster {
+                if let Some(cluster) = executor.server.cluster() {
                     cluster.with_deferred_save(|cluster, _| cluster.on_data_discarded());
                 }
             },
@@ -278,7 +278,7 @@ impl<'a> FullSync<'a> {
         switch.install(&file.path)?;
         // Without persistence the file is never refreshed. If a whole shard restarted, the cluster
         // would promote this node for it, and keys that were deleted long ago would return.
-        if (server.config.rdb_del_sync_files.get() || server.cluster.is_some())
+        if (server.config.rdb_del_sync_files.get() || server.cluster().is_some())
             && !self.is_persistent()
         {
             return fs::remove_file(&path);

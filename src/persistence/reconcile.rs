@@ -12,7 +12,7 @@ use crate::server::Server;
 pub fn reconcile_slots(server: &Server, on_done: impl FnOnce(&Arc<Server>) + Send + 'static) {
     let mut on_done = Some(on_done);
     on_worker(server, move |executor| {
-        if executor.server.is_cluster {
+        if executor.server.is_cluster() {
             executor.with_barrier(reconcile_slots_with_keys)?;
         }
         if let Some(on_done) = on_done.take() {

@@ -96,7 +96,7 @@ impl AckParser {
         }
         replica.info.last_active_ms.store(unix_ms(), Ordering::Relaxed);
         replica.acks.fetch_add(1, Ordering::Release);
-        let Some((cluster, node)) = server.cluster.as_ref().zip(replica.node) else { return };
+        let Some((cluster, node)) = server.cluster().zip(replica.node) else { return };
         let received = option(b"RECEIVED").and_then(|at| number(at + 1));
         if replica.set_received(received).is_some() != received.is_some() {
             cluster.report_replication_change();

@@ -329,7 +329,7 @@ fn look_up(executor: &mut Executor, client: &mut Client, batch: RecordBatch) -> 
 
 /// Returns `true` if the primary waits for this replica to acknowledge what it has received.
 pub(super) fn sends_receipts(server: &Server) -> bool {
-    server.cluster.as_ref().is_some_and(|cluster| cluster.must_send_receipts())
+    server.cluster().is_some_and(|cluster| cluster.must_send_receipts())
 }
 
 /// How much of the stream a replica has received.
@@ -424,7 +424,7 @@ impl StreamReceiver {
         connection: &mut PeerConnection<impl AsyncRead + AsyncWrite + Unpin>,
     ) -> Result<(), LinkError> {
         self.server.replication.set_link_state(self.generation, LinkState::Connected);
-        if let Some(cluster) = &self.server.cluster {
+        if let Some(cluster) = self.server.cluster() {
             cluster.report_replication_change();
         }
         let start_offset = self.server.engine.oplog.end();

@@ -115,7 +115,7 @@ impl Drop for ReplicaRegistration {
         replication.replica_count.fetch_sub(1, Ordering::Relaxed);
         replication.refresh_good_replicas(&server.config);
         server.clients.remove(&replica.info);
-        if let Some(cluster) = &server.cluster {
+        if let Some(cluster) = server.cluster() {
             cluster.report_replication_change();
         }
     }
@@ -330,7 +330,7 @@ impl ReplicaFeed {
     /// Waits until `nodes.conf` lists the replica in this shard. After a crash, the primary then
     /// waits for every node that may have more data. See `docs/internals/primary-restart.md`.
     async fn persist_cluster_replica(&self) -> io::Result<()> {
-        let (Some(cluster), Some(id)) = (&self.server.cluster, self.handshake.node) else {
+        let (Some(cluster), Some(id)) = (self.server.cluster(), self.handshake.node) else {
             return Ok(());
         };
         let deadline_ms = monotonic_ms() + self.server.config.node_timeout_ms();
@@ -550,7 +550,7 @@ impl ReplicaFeed {
         replica.is_loading.store(false, Ordering::Relaxed);
         replica.last_input_ms.store(monotonic_ms(), Ordering::Relaxed);
         replica.set_state(ReplicaState::Online);
-        if let Some(cluster) = &self.server.cluster {
+        if let Some(cluster) = self.server.cluster() {
             cluster.report_replication_change();
         }
         // This link has a reader of its own.

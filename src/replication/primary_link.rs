@@ -295,7 +295,7 @@ impl PrimaryLink {
         address: (&str, u16),
     ) -> Result<bool, LinkError> {
         let config = &self.server.config;
-        let id = self.server.cluster.as_ref().map(|cluster| cluster.map().my_id().to_string());
+        let id = self.server.cluster().map(|cluster| cluster.map().my_id().to_string());
         let reply = match id.as_ref().filter(|_| self.server.strong().is_some()) {
             // This request is admitted above `maxclients`.
             Some(id) => connection.request(&["REPLCONF", "set-cluster-node-id", id]).await?,
@@ -533,7 +533,7 @@ fn load_snapshot(
     let adopt = move |executor: &mut Executor, info: RdbInfo| {
         let server = &executor.server;
         server.replication.adopt_history(id, info.log.db, || server.engine.oplog.restart(offset));
-        if let Some(cluster) = &server.cluster {
+        if let Some(cluster) = server.cluster() {
             cluster.with_deferred_save(|cluster, _| {
                 cluster.apply_primary_open_slots(&info.open_slots)
             });

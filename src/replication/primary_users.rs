@@ -30,7 +30,7 @@ pub(super) async fn copy_if_replacing(server: &Server, primary: (&str, u16)) {
 }
 
 fn are_shared(server: &Server) -> bool {
-    server.consensus.get().is_some_and(|it| it.shared_config().get(Section::Users).is_some())
+    server.consensus().is_some_and(|it| it.shared_config().get(Section::Users).is_some())
 }
 
 async fn copy(server: &Server, primary: (&str, u16)) -> Result<(), Box<dyn Error + Send + Sync>> {

@@ -63,7 +63,7 @@ fn promote(server: &Server, log: &mut PendingWrites, term: Option<u64>) {
 }
 
 fn claim_slots(server: &Server, log: &mut PendingWrites) {
-    let Some(cluster) = &server.cluster else { return };
+    let Some(cluster) = server.cluster() else { return };
     let claimed = cluster.with_deferred_save(|cluster, now| {
         // `PSYNC FAILOVER` promotes a server without the consent of the cluster.
         cluster.role(None).filter(|role| !role.is_replica())?;
@@ -125,7 +125,7 @@ pub fn start_backlog(server: &Server, log: &mut PendingWrites) -> (ReplId, u64, 
     if !was_known {
         let has_data = server.total(|stats| stats.dirty.get()) > 0
             || Persistence::of(server).loading.last().keys > 0;
-        if server.cluster.is_some() && has_data {
+        if server.cluster().is_some() && has_data {
             // Writes before the first replica may not have advanced the offset. After a restart
             // of this node, the replica must still see that it has more data.
             log.push(0, [&b"PING"[..]].into_iter());
@@ -175,7 +175,7 @@ pub fn record_repl_id_in_aof(server: &Server) {
 /// Returns `true` if this replica should take over instead of doing a full sync. That is the
 /// case if its primary, at `offset`, has restarted with less data than this node has.
 pub(super) fn should_replace_restarted_primary(server: &Server, offset: u64) -> bool {
-    let Some(cluster) = &server.cluster else { return false };
+    let Some(cluster) = server.cluster() else { return false };
     let replication = &server.replication;
     let last_change =
         replication.data_age_ms().map(|_| replication.last_write_offset(server.engine.oplog.end()));

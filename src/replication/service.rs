@@ -204,7 +204,7 @@ impl ReplicationService {
     /// Decides whether published messages are propagated to replicas. In cluster mode the bus
     /// delivers them. So it does in a group, except to replicas that are not members.
     fn update_pubsub_propagation(&self) {
-        let Server { engine, status, is_cluster, .. } = &*self.server;
+        let Server { engine, status, .. } = &*self.server;
         let oplog = &engine.oplog;
         let persistence = Persistence::of(&self.server);
         // A failing or hung AOF stops the writers, but messages could still fill its queue.
@@ -217,7 +217,7 @@ impl ReplicationService {
         }
         let is_needed = match self.server.is_group() {
             true => self.server.replication.has_non_member_replica(),
-            false => !self.feeds.is_empty() && !is_cluster,
+            false => !self.feeds.is_empty() && !self.server.is_cluster(),
         };
         oplog.set_logs_messages(is_needed && !is_aof_full);
     }

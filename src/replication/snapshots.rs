@@ -252,7 +252,7 @@ fn on_snapshot_point(
         ("repl-id", id.to_string()),
         ("repl-offset", offset.to_string()),
     ];
-    let cluster = server.cluster.as_ref();
+    let cluster = server.cluster();
     let open = cluster.map_or(Vec::new(), |it| it.with(|cluster, _| cluster.open_slots()));
     if !open.is_empty() {
         aux_fields.push((OPEN_SLOTS_AUX_FIELD, encode_open_slots(&open)));

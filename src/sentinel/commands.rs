@@ -332,7 +332,7 @@ impl Call<'_> {
                 }
             },
             (b"myid", 2) => {
-                let id = self.sentinel.server.cluster.as_ref().map(|it| *it.map().my_id());
+                let id = self.sentinel.server.cluster().map(|it| *it.map().my_id());
                 reply.bulk_str(id.as_ref().map_or("", |id| id.as_str()));
             }
             (b"help", 2) => reply.help(HELP),

@@ -47,7 +47,7 @@ pub(super) struct Sentinel {
 
 /// Starts the `sentinel` thread if this server is a member of a replication group.
 pub fn start(server: &Arc<Server>) -> Result<(), StartError> {
-    let Some(consensus) = server.consensus.get().filter(|_| server.is_group()) else {
+    let Some(consensus) = server.consensus().filter(|_| server.is_group()) else {
         return Ok(());
     };
     let port = sentinel_port(&server.config).ok_or(StartError::PortTooHigh)?;

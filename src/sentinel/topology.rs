@@ -32,7 +32,7 @@ impl Topology {
     pub(super) fn read(sentinel: &Sentinel) -> Option<Self> {
         let (view, config) = (sentinel.consensus.group_view()?, &sentinel.server.config);
         let kind = AddressKind { tls: uses_tls(config), ipv6: false };
-        let mut replicas: Vec<Instance> = sentinel.server.cluster.as_ref()?.read(|cluster| {
+        let mut replicas: Vec<Instance> = sentinel.server.cluster()?.read(|cluster| {
             let instance = |state: GroupNode| {
                 let endpoint = Endpoint::from_node(cluster.node(cluster.find(&state.id)?));
                 let host = match cluster.preferred_endpoint() {

@@ -2,7 +2,6 @@
 //! terms and commits; see `docs/internals/strong-consistency.md`.
 
 use tsubame_base::shard::WakeSet;
-use tsubame_cluster::ClusterHandle;
 use tsubame_consensus::{Admission, Consensus, ConsensusError};
 
 use super::command::{CommandError, CommandResult};
@@ -10,12 +9,6 @@ use super::{Client, Server};
 use crate::session::{ClientFlags, Message};
 
 impl Server {
-    /// Returns the cluster state if commands are routed by slot.
-    #[inline]
-    pub fn sharding(&self) -> Option<&ClusterHandle> {
-        self.cluster.as_deref().filter(|_| self.is_cluster)
-    }
-
     /// Returns the slots of which this node has all keys, or `None` outside a cluster.
     pub fn served_slots(&self) -> Option<tsubame_cluster::SlotSet> {
         let (mut slots, store) =
@@ -27,27 +20,21 @@ impl Server {
         Some(slots)
     }
 
-    /// Returns `true` for a member of a replication group, which clients see as a standalone server.
-    #[inline]
-    pub fn is_group(&self) -> bool {
-        self.cluster.is_some() && !self.is_cluster
-    }
-
     /// Returns the consensus service if strong consistency is in effect.
     #[inline]
     pub fn strong(&self) -> Option<&Consensus> {
-        self.consensus.get().map(|it| &**it).filter(|it| it.is_strong())
+        self.consensus().map(|it| &**it).filter(|it| it.is_strong())
     }
 
     /// Returns what to do with a request that accesses data. A primary needs a lease for it.
     #[inline]
     pub fn data_admission(&self) -> Admission {
-        match self.consensus.get().map_or(Admission::Run, |it| it.admission()) {
+        match self.consensus().map_or(Admission::Run, |it| it.admission()) {
             Admission::Run => Admission::Run,
-            _ if self.cluster.as_ref().is_some_and(|it| !it.map().is_primary()) => {
+            _ if self.cluster().is_some_and(|it| !it.map().is_primary()) => {
                 // Sentinel clients cannot tell that they read from a node without the data.
-                let has_data = || self.consensus.get().is_some_and(|it| it.has_copy());
-                if self.is_cluster || has_data() { Admission::Run } else { Admission::Refuse }
+                let has_data = || self.consensus().is_some_and(|it| it.has_copy());
+                if self.is_cluster() || has_data() { Admission::Run } else { Admission::Refuse }
             }
             admission => admission,
         }
@@ -55,7 +42,7 @@ impl Server {
 
     /// Returns the error for a request that got [`Admission::Refuse`].
     pub fn no_lease_error(&self) -> CommandError {
-        match self.is_cluster {
+        match self.is_cluster() {
             true => {
                 CommandError::ClusterDown("The shard has no primary that can serve consistently")
             }
@@ -94,7 +81,7 @@ impl Server {
     #[inline]
     pub fn try_commit(&self) {
         if self.engine.durable_offset.waits_for_commit() {
-            self.consensus.get().inspect(|consensus| consensus.log_advanced());
+            self.consensus().inspect(|consensus| consensus.log_advanced());
         }
     }
 
@@ -105,7 +92,7 @@ impl Server {
     /// does, so that they look for the new primary.
     pub(crate) fn end_term(&self, stays_primary: bool) {
         let durable = &self.engine.durable_offset;
-        if let Some(consensus) = self.consensus.get() {
+        if let Some(consensus) = self.consensus() {
             consensus.end_term();
         }
         let has_uncommitted = durable.committed() < self.offset_of_all_writes();
@@ -116,7 +103,7 @@ impl Server {
                 ""
             });
         }
-        if let Some(cluster) = &self.cluster {
+        if let Some(cluster) = self.cluster() {
             let kept_offset = if stays_primary { u64::MAX } else { durable.committed() };
             self.messaging.held.end_term(cluster, kept_offset);
         }

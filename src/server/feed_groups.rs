@@ -48,7 +48,7 @@ pub fn keep_groups(
         let stream = find(ks, &key)?;
         let StreamMetadata { len, last_id, .. } = stream.entries.metadata();
         // Without a group, it is unknown who has read the entries for the keys of other nodes.
-        let may_be_unread = stream.groups.is_empty() && server.is_cluster && len > 0;
+        let may_be_unread = stream.groups.is_empty() && server.is_cluster() && len > 0;
         if count_removal(ks, &key, stream) || may_be_unread {
             lost.push(name.clone());
         }

@@ -59,7 +59,7 @@ impl Server {
     /// Fails if a feed is defined in a cluster. Moving keys one by one would report them as deleted,
     /// and would not keep their entries in order.
     pub fn check_no_cluster_feed(&self, operation: &str) -> CommandResult {
-        match self.is_cluster && self.config.change_feed.is_set() {
+        match self.is_cluster() && self.config.change_feed.is_set() {
             true => Err(CommandError::text(format!(
                 "{operation} is not allowed while a change feed is defined. Move slots with CLUSTER \
                  MIGRATESLOTS"

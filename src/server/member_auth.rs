@@ -52,7 +52,7 @@ pub fn log_in(server: &Server, client: &mut Client, password: &[u8]) -> Option<S
     let challenge = client.replica_handshake.as_mut()?.challenge.take()?;
     let mut words = str::from_utf8(password).ok()?.split(' ');
     let replica = NodeId::parse(words.next()?.as_bytes())?;
-    let (primary, nonce) = (*server.cluster.as_ref()?.map().my_id(), words.next()?.parse().ok()?);
+    let (primary, nonce) = (*server.cluster()?.map().my_id(), words.next()?.parse().ok()?);
     let login = Login { policy: bus_policy(&server.config), primary, replica, nonce, challenge };
     login.accepts("replica", words.next()?).then_some(())?;
     let user = User::from_lines(b"(member)", b"0\non\n+replconf\n+psync", server.acl_context());
@@ -72,7 +72,7 @@ pub struct Login {
 impl Login {
     /// Begins a replica's answer. Returns `None` unless its primary has the address that it dialed.
     pub fn new(server: &Server, dialed: (&str, u16), challenge: String) -> Option<Self> {
-        let (primary, replica) = server.cluster.as_ref()?.read(|cluster| {
+        let (primary, replica) = server.cluster()?.read(|cluster| {
             let primary = cluster.node(cluster.myself().replica_of?);
             let port = primary.address.data_port(cluster.settings().tls_replication);
             ((&*primary.address.ip, port) == dialed).then_some((primary.id, cluster.myself().id))

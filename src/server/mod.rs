@@ -9,6 +9,7 @@ mod consistency;
 mod databases;
 mod debug_switches;
 mod defrag;
+mod deployment;
 mod describe_client;
 pub mod feed_groups;
 mod feed_room;
@@ -36,7 +37,7 @@ mod watchdog;
 mod worker_input;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 
 use crate::pubsub::{Monitors, PubSub, PushBatch, Trackers};
 use crate::session::{
@@ -69,6 +70,7 @@ pub use client::{
 pub use databases::{ClientLimits, DatabaseState, DatabaseStates, Lane};
 pub use debug_switches::{DebugSwitches, REPLY_PEAK_RESET_MS};
 pub use defrag::{DefragState, WorkerPass};
+pub use deployment::{Deployment, Membership};
 pub use describe_client::{
     FLAG_LETTERS, capabilities, describe_client, flag_letters, redirect_id, truncate_at_nul,
 };
@@ -122,12 +124,7 @@ pub struct Server {
     pub commands: &'static CommandTable,
     pub messaging: Messaging,
     pub pause: PauseState,
-    /// Clients see a cluster: keys belong to slots, and commands are redirected.
-    pub is_cluster: bool,
-    /// The cluster state of a node of a cluster or of a replication group.
-    pub cluster: Option<Arc<tsubame_cluster::ClusterHandle>>,
-    /// Set at startup together with `cluster`.
-    pub consensus: OnceLock<Arc<tsubame_consensus::Consensus>>,
+    pub deployment: Deployment,
     pub debug: DebugSwitches,
     pub network: Network,
     pub memory: Memory,
@@ -499,7 +496,7 @@ impl Server {
             && self.config.min_replicas_max_lag.get() > 0
             && !self.replication.is_replica()
             && (self.replication.good_replicas() as i64) < required
-            || self.consensus.get().is_some_and(|consensus| consensus.lacks_copies())
+            || self.consensus().is_some_and(|consensus| consensus.lacks_copies())
     }
 
     /// Returns `true` if the workers have been told to stop.

@@ -56,7 +56,7 @@ impl Server {
     /// Publishes a message to the local subscribers and to the other cluster nodes. Returns the
     /// number of local receivers.
     pub fn publish_cluster_wide(&self, is_sharded: bool, channel: &[u8], payload: &[u8]) -> usize {
-        let Some(cluster) = &self.cluster else {
+        let Some(cluster) = self.cluster() else {
             return self.publish(is_sharded, channel, payload);
         };
         let deliver_locally = || self.publish(is_sharded, channel, payload);
@@ -70,13 +70,13 @@ impl Server {
 
     /// Sends the held messages whose preceding writes have committed to the other cluster nodes.
     pub fn send_committed_messages(&self) {
-        if let Some(cluster) = self.cluster.as_ref().filter(|_| !self.messaging.held.is_empty()) {
+        if let Some(cluster) = self.cluster().filter(|_| !self.messaging.held.is_empty()) {
             self.messaging.held.send_committed(cluster, &self.engine.durable_offset);
         }
     }
 
     fn broadcasts_events(&self) -> bool {
-        self.is_cluster && self.config.cluster_broadcast_keyspace_events.get()
+        self.is_cluster() && self.config.cluster_broadcast_keyspace_events.get()
     }
 
     fn publish_notification(&self, channel: &[u8], payload: &[u8]) {

@@ -136,7 +136,7 @@ fn write_backup(page: &mut Exposition, fields: &Fields<'_>) {
 }
 
 fn write_identity(page: &mut Exposition, server: &Server, fields: &Fields<'_>) {
-    let mode = if server.is_cluster { "cluster" } else { "standalone" };
+    let mode = if server.is_cluster() { "cluster" } else { "standalone" };
     let labels = [
         "role",
         "redis_version",

@@ -9,7 +9,7 @@ use super::render::Fields;
 use crate::server::Server;
 
 pub(super) fn write(page: &mut Exposition, server: &Server, fields: &Fields<'_>) {
-    let Some(cluster) = &server.cluster else { return };
+    let Some(cluster) = server.cluster() else { return };
     let field = |name: &str| fields.get(name).copied().unwrap_or_default();
     let is_misplaced = match field("cluster_consistency") {
         "" | "async" => has_misplaced_primaries(cluster),

@@ -41,8 +41,7 @@ pub(super) static CLUSTER_CONSISTENCY: CommandSpec = CommandSpec {
 fn consistency(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let server = cx.server;
     cluster_or_group(server)?;
-    let (Some(pending_reply), Some(consensus)) = (&mut cx.pending_reply, server.consensus.get())
-    else {
+    let (Some(pending_reply), Some(consensus)) = (&mut cx.pending_reply, server.consensus()) else {
         return Err(CommandError::err(
             "CLUSTER CONSISTENCY is not possible in a transaction or a script",
         ));

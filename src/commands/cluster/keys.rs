@@ -155,7 +155,7 @@ fn get_keys_in_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn flush_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    if cx.is_replay && !cx.server.is_cluster {
+    if cx.is_replay && !cx.server.is_cluster() {
         // A standalone server can replay the log of a cluster node. It has no table for each slot.
         let slot = slot_arg(args, 2)?;
         return cx.with_barrier(|ks| ks.delete_slots(|other| other == slot));

@@ -195,7 +195,7 @@ fn meet(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn forget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if let Some((consensus, node)) = cx.server.consensus.get().zip(NodeId::parse(args.at(2))) {
+    if let Some((consensus, node)) = cx.server.consensus().zip(NodeId::parse(args.at(2))) {
         consensus.check_removable(&node)?;
     }
     cluster_or_group(cx.server)?.with(|cluster, now| cluster.forget(now, args.at(2)))?;
@@ -215,7 +215,7 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.client.flags.intersects(ClientFlags::REPLAY) {
         return discard_replica_data(cx);
     }
-    if let Some(consensus) = cx.server.consensus.get() {
+    if let Some(consensus) = cx.server.consensus() {
         consensus.check_removable(cluster.map().my_id())?;
     }
     prepare_to_leave_shard(cx)?;
@@ -230,11 +230,11 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if had_peers {
         disconnect_subscribers(cx);
     }
-    if let Some(Err(error)) = cx.server.consensus.get().map(|consensus| consensus.leave_cluster()) {
+    if let Some(Err(error)) = cx.server.consensus().map(|consensus| consensus.leave_cluster()) {
         tracing::warn!("CLUSTER RESET: {error}");
     }
     apply_cluster_role(cx.server, &mut cx.ks.effects.log);
-    if cx.server.is_cluster {
+    if cx.server.is_cluster() {
         forget_indexes(cx.server, &mut cx.ks);
     }
     if was_replica {
@@ -325,7 +325,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let names_replica = args.len() == 5 && args.is(3, "replicaid") && is_replicated;
     let is_loading = || cx.server.status.is_rejecting(RejectReason::Loading);
     let is_named = || {
-        let cluster = cx.server.cluster.as_ref();
+        let cluster = cx.server.cluster();
         cluster.is_some_and(|cluster| cluster.map().my_id().as_str().as_bytes() == args.at(4))
     };
     if names_replica && (is_loading() || !is_named()) {

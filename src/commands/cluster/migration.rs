@@ -278,7 +278,7 @@ fn export_on_request(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 /// a restart interrupted.
 fn apply_logged_import(cx: &mut Cx<'_>, args: &Args<'_>) -> Option<()> {
     let server = cx.server;
-    let cluster = server.cluster.as_ref().filter(|_| server.tracks_imports())?;
+    let cluster = server.cluster().filter(|_| server.tracks_imports())?;
     let value_after = |token: &str| {
         let at = (3..args.len()).find(|index| args.is(*index, token))?;
         args.get(at + 1).map(|value| (at + 1, value))

@@ -34,7 +34,7 @@ pub(in crate::commands) fn info_text(server: &Server, cluster: &ClusterHandle) -
 
 /// Returns the fields of CLUSTER INFO that Redis and Valkey do not have.
 pub(in crate::commands) fn consensus_info_text(server: &Server) -> String {
-    let report = server.consensus.get().and_then(|consensus| consensus.report());
+    let report = server.consensus().and_then(|consensus| consensus.report());
     let differences = crate::node::shared_config::LocalConfig::of(server).differences(server);
     let overridden = Vec::from_iter(differences).join(",");
     report.map_or(String::new(), |it| format!("{it}cluster_overridden_settings:{overridden}\r\n"))
@@ -111,7 +111,7 @@ fn cluster(server: &Server) -> Result<&ClusterHandle, CommandError> {
 
 /// For the commands that the tools need to manage a replication group.
 fn cluster_or_group(server: &Server) -> Result<&ClusterHandle, CommandError> {
-    server.cluster.as_deref().map_or_else(|| cluster(server), Ok)
+    server.cluster().map(|it| &**it).map_or_else(|| cluster(server), Ok)
 }
 
 /// Returns `true` if any database has a visible key. The caller holds the barrier.

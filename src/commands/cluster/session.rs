@@ -66,7 +66,8 @@ fn readwrite(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 fn set_readonly(cx: &mut Cx<'_>, is_readonly: bool) -> CommandResult {
     // Redis accepts these commands only in a cluster. Elsewhere, they have an effect only for the
     // clients that have asked for redirections.
-    let has_effect = cx.server.is_cluster || cx.client.flags.intersects(ClientFlags::CAPA_REDIRECT);
+    let has_effect =
+        cx.server.is_cluster() || cx.client.flags.intersects(ClientFlags::CAPA_REDIRECT);
     if cx.identity().is_redis() && !has_effect {
         return Err(CommandError::err("This instance has cluster support disabled"));
     }

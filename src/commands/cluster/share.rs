@@ -59,7 +59,7 @@ fn run<F: Future<Output = CommandResult> + Send + 'static>(
 ) -> CommandResult {
     let server = cx.server.clone();
     cluster_or_group(&server)?;
-    let (Some(pending_reply), Some(consensus)) = (&mut cx.pending_reply, cx.server.consensus.get())
+    let (Some(pending_reply), Some(consensus)) = (&mut cx.pending_reply, cx.server.consensus())
     else {
         return Err(CommandError::err("This command is not possible in a transaction or a script"));
     };

@@ -200,7 +200,7 @@ fn flush_slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 /// CLUSTER SETSLOT. Runs under the barrier, so that no key is added between counting the keys and
 /// assigning the slot.
 fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    if cx.is_replay && !cx.server.is_cluster {
+    if cx.is_replay && !cx.server.is_cluster() {
         // A standalone server can replay the log of a cluster node.
         return Ok(());
     }
@@ -381,7 +381,7 @@ fn receiver_of_definitions(server: &Server, action: SetSlot<'_>) -> Option<(Stri
 /// Deletes keys that are still pending deletion from when this node lost the slot, so that they do
 /// not reappear if it regains the slot.
 fn delete_stale_keys(server: &Server, ks: &mut Keyspace<'_>, slot: u16) {
-    if server.cluster.as_ref().is_some_and(|cluster| cluster.take_pending_deletion(slot)) {
+    if server.cluster().is_some_and(|cluster| cluster.take_pending_deletion(slot)) {
         ks.drop_slot(slot);
     }
 }

@@ -46,7 +46,7 @@ fn trim_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     cx.server.slot_migrations.record_slot_flush(|slot| slots.contains(slot));
     cx.ks.delete_slots(|slot| slots.contains(slot));
-    if let Some(cluster) = &cx.server.cluster {
+    if let Some(cluster) = cx.server.cluster() {
         slots.iter().for_each(|slot| _ = cluster.take_pending_deletion(slot));
     }
     cx.reply.ok();

@@ -195,7 +195,7 @@ fn hello(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 /// Writes the reply to HELLO. Tsubame identifies itself in the module list, because additional
 /// fields have broken clients.
 fn write_hello_reply(reply: &mut Reply<'_>, server: &Server, id: u64) {
-    let mode = if server.is_cluster { "cluster" } else { "standalone" };
+    let mode = if server.is_cluster() { "cluster" } else { "standalone" };
     let zone = server.config.availability_zone.get();
     reply.map(if zone.is_empty() { 7 } else { 8 });
     let redis_version = server.config.reported_redis_version();

@@ -278,7 +278,7 @@ fn write_restore(
     let ttl_ms = found.expires_at_ms().map_or(0, |at| at.saturating_sub(now_ms).max(1));
     let payload = rdb::dump_for_migration(&payload_encoder(server, found.value()), found.value())
         .map_err(|error| CommandError::text(error.to_string()))?;
-    let name: &[u8] = if server.is_cluster { b"RESTORE-ASKING" } else { b"RESTORE" };
+    let name: &[u8] = if server.is_cluster() { b"RESTORE-ASKING" } else { b"RESTORE" };
     let mut digits = itoa::Buffer::new();
     let parts = [name, key.bytes, digits.format(ttl_ms).as_bytes(), &payload];
     // Another server refuses the second option, so the key stays here instead of losing its flag.

@@ -356,7 +356,7 @@ fn to_number(syntax: Identity, value: Value<'_>) -> Option<f64> {
 
 /// In cluster mode, rejects a pattern whose keys may be in a different slot than the source key.
 fn check_slot(cx: &Cx<'_>, args: &Args<'_>, option: usize) -> CommandResult {
-    if !cx.server.is_cluster
+    if !cx.server.is_cluster()
         || pattern_slot(args.at(option + 1)) == Some(cx.ks.key(args.at(1)).slot)
     {
         return Ok(());

@@ -15,7 +15,7 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[publish::COMMANDS, subscribe:
 /// Fails on a node that has been removed from its cluster or group, because it no longer exchanges
 /// messages with the other nodes. A cluster client is redirected to one of them.
 fn check_not_removed(cx: &Cx<'_>, channel: &[u8]) -> CommandResult {
-    let map = cx.server.cluster.as_ref().map(|cluster| cluster.map());
+    let map = cx.server.cluster().map(|cluster| cluster.map());
     let Some(map) = map.filter(|map| map.is_removed() && !cx.is_replay()) else { return Ok(()) };
     let slot = key_slot(channel);
     Err(match map.former_owner(slot) {

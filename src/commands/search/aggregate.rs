@@ -126,7 +126,7 @@ static AGGREGATE: CommandSpec = CommandSpec {
         PARAMS,
         DIALECT,
     ],
-    waits_outside: Some(|server, _| server.is_cluster),
+    waits_outside: Some(|server, _| server.is_cluster()),
     run: Run::Manual(|cx, args| attempt::run_query(cx, args, (aggregate, timeout_ms))),
     ..READ
 };

@@ -90,7 +90,7 @@ pub(super) enum Place<'a> {
 
 /// Runs a handler, or returns its result from a pool.
 pub(super) fn run(cx: &mut ManualCx<'_>, args: &Args<'_>, handler: Handler) -> CommandResult {
-    let pool = if cx.server.is_cluster { Pool::Coordinator } else { Pool::Search };
+    let pool = if cx.server.is_cluster() { Pool::Coordinator } else { Pool::Search };
     run_with_pool(cx, args, handler, pool)
 }
 
@@ -188,7 +188,7 @@ impl<'a> Attempt<'a> {
             server,
             user,
             place,
-            role: if server.is_cluster {
+            role: if server.is_cluster() {
                 Role::Coordinator { retry_until: None }
             } else {
                 Role::Alone

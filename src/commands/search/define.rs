@@ -25,7 +25,7 @@ pub(super) const WRITE: CommandSpec = CommandSpec {
     complexity: "O(1)",
     flags: Flags::WRITE.union(Flags::MODULE),
     is_irreversible: true,
-    waits_outside: Some(|server, _| server.is_cluster),
+    waits_outside: Some(|server, _| server.is_cluster()),
     ..READ
 };
 
@@ -385,7 +385,7 @@ pub(super) fn change(
         }
         Ok(out)
     };
-    if !server.is_cluster || cx.is_replay {
+    if !server.is_cluster() || cx.is_replay {
         let result = cx.with_barrier(|ks| apply(&server, ks, (&origin, args, None), edit))?;
         return encode(result.map(|it| it.0)).map(|out| cx.reply.raw(&out));
     } else if cx.pending_reply.is_none() {
@@ -465,7 +465,7 @@ fn apply(
     // An earlier command of the transaction may have flushed the database.
     apply_index_reset(server, ks);
     let catalog = Catalog::clone(&server.search.catalog());
-    let before = (server.is_cluster && !origin.is_replay()).then(|| catalog.entries());
+    let before = (server.is_cluster() && !origin.is_replay()).then(|| catalog.entries());
     let mut state = Edit { server, ks, origin, catalog, count: None, skips_scan: false };
     edit(&mut state, args)?;
     let Edit { mut catalog, count, skips_scan, .. } = state;
@@ -491,7 +491,7 @@ fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     edit.check(args, &index, index.definition().idle_max.is_some())?;
     if !edit.origin.is_replay() {
         index.definition().check_graph_options(0)?;
-        if edit.server.is_cluster && index.definition().idle_max.is_some() {
+        if edit.server.is_cluster() && index.definition().idle_max.is_some() {
             return Err(CommandError::err(
                 "TEMPORARY is not supported in cluster mode. Let the keys expire instead, with EXPIRE",
             ));
@@ -553,7 +553,7 @@ fn parse_deletion(args: &Args<'_>) -> Result<Option<bool>, CommandError> {
 
 fn drop_index(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     let index = edit.catalog.get(args.at(1)).ok_or_else(|| error(UNKNOWN_INDEX))?.clone();
-    let (option, is_cluster) = (parse_deletion(args)?, edit.server.is_cluster);
+    let (option, is_cluster) = (parse_deletion(args)?, edit.server.is_cluster());
     // A cluster can have a `TEMPORARY` index from the files of a standalone server. It is permanent.
     let deletes = option.unwrap_or(index.definition().idle_max.is_some() && !is_cluster);
     edit.check(args, &index, deletes)?;

@@ -147,7 +147,7 @@ static HYBRID: CommandSpec = CommandSpec {
         DIALECT,
     ],
     tips: &["nondeterministic_output"],
-    waits_outside: Some(|server, _| server.is_cluster),
+    waits_outside: Some(|server, _| server.is_cluster()),
     run: Run::Manual(|cx, args| attempt::run_query(cx, args, (hybrid, timeout_ms))),
     ..READ
 };

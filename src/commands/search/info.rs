@@ -54,7 +54,7 @@ static INFO: CommandSpec = CommandSpec {
     excluded_acl: Acl::READ,
     args: &[INDEX],
     tips: &["nondeterministic_output"],
-    waits_outside: Some(|server, _| server.is_cluster),
+    waits_outside: Some(|server, _| server.is_cluster()),
     run: Run::Manual(|cx, args| attempt::run(cx, args, info)),
     ..READ
 };
@@ -65,7 +65,7 @@ static TAGVALS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of distinct values.",
     arity: Arity::Exactly(3),
     args: &[INDEX, Arg::string("field")],
-    waits_outside: Some(|server, _| server.is_cluster),
+    waits_outside: Some(|server, _| server.is_cluster()),
     run: Run::Manual(|cx, args| attempt::run_query(cx, args, (tag_values, |_| None))),
     ..READ
 };
@@ -183,7 +183,7 @@ pub(super) fn info(
     options.array(definition.storage_options.len());
     definition.storage_options.iter().for_each(|option| options.simple(option));
     write_definition(map.key("index_definition"), &definition);
-    let idle_max = definition.idle_max.filter(|_| !attempt.server.is_cluster);
+    let idle_max = definition.idle_max.filter(|_| !attempt.server.is_cluster());
     idle_max.iter().for_each(|max| map.integer("temporary", max.as_secs()));
     let attributes = map.key("attributes");
     attributes.array(definition.fields.len());

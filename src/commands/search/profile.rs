@@ -32,7 +32,7 @@ static PROFILE: CommandSpec = CommandSpec {
         Arg::string("arg").token("QUERY").multiple(),
     ],
     tips: &["nondeterministic_output"],
-    waits_outside: Some(|server, _| server.is_cluster),
+    waits_outside: Some(|server, _| server.is_cluster()),
     run: Run::Manual(|cx, args| attempt::run_query(cx, args, (profile, timeout_ms))),
     ..READ
 };

@@ -173,7 +173,7 @@ static SEARCH: CommandSpec = CommandSpec {
         PARAMS,
         DIALECT,
     ],
-    waits_outside: Some(|server, _| server.is_cluster),
+    waits_outside: Some(|server, _| server.is_cluster()),
     run: Run::Manual(|cx, args| attempt::run_query(cx, args, (search, timeout_ms))),
     ..READ
 };

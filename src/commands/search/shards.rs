@@ -118,7 +118,7 @@ impl<'de> Deserialize<'de> for Bits {
 
 /// `FT._SHARD request command index arg ...`
 fn shard(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if !attempt.server.is_cluster {
+    if !attempt.server.is_cluster() {
         return Err(CommandError::err("This instance has cluster support disabled"));
     }
     attempt.role = Role::Shard(wire::decode::<ShardRequest>(args.at(1))?.into());

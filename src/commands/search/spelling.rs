@@ -41,7 +41,7 @@ static SPELLCHECK: CommandSpec = CommandSpec {
         .optional(),
         DIALECT,
     ],
-    waits_outside: Some(|server, _| server.is_cluster),
+    waits_outside: Some(|server, _| server.is_cluster()),
     run: Run::Manual(|cx, args| attempt::run_query(cx, args, (spell_check, |_| None))),
     ..READ
 };

@@ -116,7 +116,7 @@ fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let pairs = pairs(args).ok_or(CommandError::Syntax)?;
     let shares_users = |it: &Arc<Consensus>| it.shared_config().get(Section::Users).is_some();
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass"))
-        && cx.server.consensus.get().is_some_and(shares_users)
+        && cx.server.consensus().is_some_and(shares_users)
     {
         return Err(CommandError::err(
             "The cluster shares its users. Change the password with ACL SETUSER default.",
@@ -243,7 +243,7 @@ fn config_resetstat(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.server.memory.lazy_free.reset_stats();
     cx.server.scripting.cache.reset_stats();
     cx.server.diagnostics.reset(cx.server.memory.accounting.used());
-    if let Some(cluster) = &cx.server.cluster {
+    if let Some(cluster) = cx.server.cluster() {
         cluster.with(|cluster, _| cluster.reset_stats());
     }
     cx.reply.ok();

@@ -161,7 +161,7 @@ fn flush_with_feeds(
 }
 
 fn swapdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if cx.server.is_cluster {
+    if cx.server.is_cluster() {
         return Err(CommandError::err("SWAPDB is not allowed in cluster mode"));
     }
     let parse_index = |at: usize, message: &'static str| {

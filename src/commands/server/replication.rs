@@ -140,7 +140,7 @@ pub(super) static COMMANDS: &[&CommandSpec] =
     &[&REPLICAOF, &SLAVEOF, &ROLE, &REPLCONF, &PSYNC, &SYNC, &FAILOVER];
 
 fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if cx.server.is_cluster {
+    if cx.server.is_cluster() {
         return Err(CommandError::err(
             "FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
         ));
@@ -191,7 +191,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 /// changes.
 fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let server = cx.server;
-    if server.is_cluster {
+    if server.is_cluster() {
         return Err(CommandError::err("REPLICAOF not allowed in cluster mode."));
     }
     if server.is_group() {
@@ -308,10 +308,10 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 handshake.node = Some(id);
             }
             // Specific to Tsubame: succeeds if this node is the primary of that term.
-            b"term" if cx.server.cluster.is_some() => {
+            b"term" if cx.server.cluster().is_some() => {
                 let term = cx.server.strong().and_then(|consensus| consensus.active_term());
                 let is_unknown =
-                    |id| cx.server.cluster.iter().any(|it| it.read(|it| it.find(&id).is_none()));
+                    |id| cx.server.cluster().is_some_and(|it| it.read(|it| it.find(&id).is_none()));
                 if handshake.node.is_some_and(is_unknown) {
                     return Err(CommandError::err(
                         "The primary does not know this node. A node that was removed can join \
@@ -388,7 +388,7 @@ fn psync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     // After a restart of this primary, a replica may have newer data. That replica must take over
     // instead of losing its data in a full sync.
-    let cluster = cx.server.cluster.as_ref();
+    let cluster = cx.server.cluster();
     if cluster
         .is_some_and(|cluster| cluster.with_deferred_save(|cluster, _| cluster.is_recovering()))
     {

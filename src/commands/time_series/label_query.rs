@@ -43,7 +43,7 @@ const LABEL_COMMAND: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of series with the most selective label.",
     keys: &[],
     tips: &["nondeterministic_output"],
-    waits_outside: Some(|server, _| server.is_cluster),
+    waits_outside: Some(|server, _| server.is_cluster()),
     ..READ_COMMAND
 };
 
@@ -139,7 +139,7 @@ fn run(
 /// `TS.SHARDQUERY command arg ...`
 fn shard_query(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let (spec, kind) = match &args.at(1).to_ascii_lowercase()[..] {
-        _ if !cx.server.is_cluster => return Err(error("cluster support is disabled")),
+        _ if !cx.server.is_cluster() => return Err(error("cluster support is disabled")),
         b"ts.queryindex" => (&TS_QUERYINDEX, Kind::QueryIndex),
         b"ts.querylabels" => (&TS_QUERYLABELS, Kind::QueryLabels),
         b"ts.mget" => (&TS_MGET, Kind::Get),

@@ -39,7 +39,7 @@ impl BackgroundWriter {
             | when(R::NO_LEASE, &|| server.data_admission() != Admission::Run)
             | when(R::FEW_COPIES, &|| server.strong().is_some_and(|it| it.lacks_copies()))
             | when(R::RECOVERY, &|| {
-                server.cluster.iter().any(|cluster| {
+                server.cluster().is_some_and(|cluster| {
                     !server.replication.is_enabled() || cluster.read(|it| it.is_recovering())
                 })
             })

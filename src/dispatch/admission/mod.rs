@@ -132,7 +132,7 @@ pub(super) fn admit(call: &mut Call<'_>) -> Result<Option<u16>, CommandError> {
         check_delays(call, restrictions)?;
     }
     let server = &call.executor.server;
-    let has_backpressure = || server.cluster.as_ref().is_some_and(|it| it.has_backpressure());
+    let has_backpressure = || server.cluster().is_some_and(|it| it.has_backpressure());
     let publishes = || call.commands().any(|(_, command, _)| command.spec.publishes());
     if has_backpressure() && !call.is_queued() && publishes() {
         return Err(WaitReason::Backpressure.into());

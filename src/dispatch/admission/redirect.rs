@@ -23,7 +23,7 @@ pub(in crate::dispatch) fn check(
     call: &Call<'_>,
     is_latched: bool,
 ) -> Result<Option<u16>, CommandError> {
-    if call.server().is_cluster {
+    if call.server().is_cluster() {
         return check_slot(call, is_latched);
     }
     // A standalone replica redirects clients with `CLIENT CAPA REDIRECT` to its primary. Reads

@@ -14,7 +14,7 @@ impl Executor {
     /// Returns `true` in cluster mode with `cluster-slot-stats-enabled`.
     #[inline]
     pub(in crate::dispatch) fn has_slot_stats(&self) -> bool {
-        self.server.config.cluster_slot_stats_enabled.get() && self.server.is_cluster
+        self.server.config.cluster_slot_stats_enabled.get() && self.server.is_cluster()
     }
 
     /// Returns the bytes that all replicas receive for the writes since the log's meter reading.

@@ -87,7 +87,7 @@ pub(in crate::dispatch) fn exec(call: &mut Call<'_>) -> CommandResult {
         || executor.transaction.context.check_room().is_err()
         || executor.store().may_have_cold_nodes();
     Ok(match plan(multi.queue.iter().map(|queued| queued.command), may_wait) {
-        Plan::Barrier => call.with_whole_keyspace(|call| match call.server().cluster.clone() {
+        Plan::Barrier => call.with_whole_keyspace(|call| match call.server().cluster().cloned() {
             Some(cluster) => cluster.with_batched_save(|| run_queue_once(call, is_tiered)),
             None => run_queue_once(call, is_tiered),
         }),

@@ -181,11 +181,11 @@ fn load_keys<'a>(
 fn is_admitted(executor: &Executor, flags: Flags) -> bool {
     let Executor { server, keys, .. } = executor;
     Restrictions::of(executor).excluded_flags().is_some_and(|it| !flags.intersects(it))
-        && server.cluster.as_ref().is_none_or(|cluster| {
+        && server.cluster().is_none_or(|cluster| {
             let is_served = |first: &KeyHint| {
                 keys.iter().all(|key| key.slot == first.slot) && cluster.map().is_stable(first.slot)
             };
-            (!server.is_cluster || keys.first().is_some_and(is_served))
+            (!server.is_cluster() || keys.first().is_some_and(is_served))
                 && server.data_admission() == Admission::Run
                 && !(flags.intersects(Flags::PUBSUB) && cluster.has_backpressure())
                 && (!flags.intersects(Flags::WRITE) || cluster.is_writable(executor.ticks()))

@@ -76,7 +76,7 @@ fn killed_message(callee: &Callee) -> &'static str {
 /// Checks the conditions in a script's declared flags that the admission checks have not covered.
 fn check_flags(executor: &Executor, flags: ScriptFlags, read_only: bool) -> CommandResult {
     let server = &executor.server;
-    if flags.no_cluster && server.is_cluster {
+    if flags.no_cluster && server.is_cluster() {
         return Err(CommandError::err("Can not run script on cluster, 'no-cluster' flag is set."));
     }
     if !flags.allow_stale && server.is_stale() && !executor.transaction.must_finish() {
@@ -506,7 +506,7 @@ impl Script<'_> {
         }
         // A script with a shebang line stays in one slot, unless it declares otherwise.
         let flags = self.callee.flags();
-        if server.is_cluster
+        if server.is_cluster()
             && flags.declared
             && !flags.allow_cross_slot_keys
             && let Some(key) = command.routing_keys(args).unwrap_or_default().first()
@@ -578,7 +578,7 @@ impl Script<'_> {
     /// In cluster mode, checks that this node serves the command's keys. Scripts cannot follow
     /// redirects, and receive other errors instead.
     fn check_slot_owner(&mut self, call: &mut Call<'_>) -> CommandResult {
-        if !call.server().is_cluster {
+        if !call.server().is_cluster() {
             return Ok(());
         }
         // Preserve the current keys of the top-level command.

@@ -347,7 +347,7 @@ impl Export {
 
     /// Returns the address of the target node.
     fn address(&self) -> Result<(String, u16), ExportError> {
-        let cluster = self.server.cluster.as_ref().ok_or(ExportError::NotOwner)?;
+        let cluster = self.server.cluster().ok_or(ExportError::NotOwner)?;
         let found = cluster.with(|cluster, _| {
             let node = cluster.node(cluster.find(&self.job.target)?);
             let port = node.address.data_port(cluster.settings().tls_replication);
@@ -359,7 +359,7 @@ impl Export {
 
     /// Returns `true` if the target, or one of its replicas, is not a Tsubame server.
     fn has_foreign_receiver(&self) -> bool {
-        let Some(cluster) = &self.server.cluster else { return false };
+        let Some(cluster) = self.server.cluster() else { return false };
         cluster.with(|cluster, _| {
             let Some(target) = cluster.find(&self.job.target) else { return false };
             let target = cluster.node(target);
@@ -375,7 +375,7 @@ impl Export {
         }
         let has_feeds =
             self.server.config.change_feed.is_set() || self.sent_records.streams().next().is_some();
-        let is_tsubame = self.server.cluster.iter().all(|it| it.is_tsubame(&self.job.target));
+        let is_tsubame = self.server.cluster().is_none_or(|it| it.is_tsubame(&self.job.target));
         if has_feeds && !is_tsubame { Err(ExportError::ForeignTarget) } else { Ok(()) }
     }
 
@@ -385,7 +385,7 @@ impl Export {
         let (catalog, mut out) = (self.server.search.catalog(), Vec::new());
         let digest = catalog.digest();
         if catalog.has_entries()
-            && self.server.cluster.as_ref().is_some_and(|it| it.is_tsubame(&self.job.target))
+            && self.server.cluster().is_some_and(|it| it.is_tsubame(&self.job.target))
             && self.sent_catalog_digest.replace(digest) != Some(digest)
         {
             write_command(&mut out, catalog.merge_command(&self.job.source).view().iter());
@@ -498,7 +498,7 @@ impl Export {
         if self.info.as_ref().is_some_and(|info| info.killed.load(Ordering::Relaxed)) {
             return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
         }
-        let map = server.cluster.as_ref().ok_or(ExportError::NotOwner)?.map();
+        let map = server.cluster().ok_or(ExportError::NotOwner)?.map();
         let has_map_changed = std::mem::replace(&mut self.map_version, map.version) != map.version;
         if has_map_changed && self.job.slots().any(|slot| !map.is_owned_by_my_shard(slot)) {
             return Err(ExportError::NotOwner);
@@ -651,7 +651,7 @@ impl Export {
                     return Err(ExportError::NotOwner);
                 }
                 job.set_state(MigrationState::FailoverGranted);
-                let cluster = server.cluster.as_ref().ok_or(ExportError::NotOwner)?;
+                let cluster = server.cluster().ok_or(ExportError::NotOwner)?;
                 cluster.with_deferred_save(|cluster, _| cluster.grant_slots(job.slots()));
                 Ok(())
             })
@@ -673,7 +673,7 @@ impl Export {
     }
 
     fn have_slots_moved(&self) -> bool {
-        let Some(cluster) = &self.server.cluster else { return false };
+        let Some(cluster) = self.server.cluster() else { return false };
         // The slots may have moved back before this check.
         !self.job.slots().any(|slot| cluster.map().is_owned_by_my_shard(slot))
             || cluster.with_deferred_save(|cluster, _| cluster.grants_completed(self.job.slots()))
@@ -682,7 +682,7 @@ impl Export {
     /// Finds out whether an unconfirmed handover took place. Writes stay paused meanwhile: if the
     /// target owns the slots, writes accepted here would be lost.
     async fn has_target_claimed(&self) -> bool {
-        let Some(cluster) = &self.server.cluster else { return false };
+        let Some(cluster) = self.server.cluster() else { return false };
         let closed_at = cluster.with_deferred_save(|_, now| now);
         while !self.have_slots_moved() {
             let (target, slots) = (&self.job.target, self.job.slots());

@@ -39,7 +39,7 @@ impl Handover {
         job: &SlotMigration,
         term: Option<u64>,
     ) -> Result<Option<Self>, ConsensusError> {
-        let Some((consensus, term)) = server.consensus.get().zip(term) else {
+        let Some((consensus, term)) = server.consensus().zip(term) else {
             return server.strong().map_or(Ok(None), |_| Err(ConsensusError::Conflict));
         };
         server.pause.acquire(PausePurpose::SlotMigration, PauseKind::Write);

@@ -181,7 +181,7 @@ async fn mark_for_deletion(server: &Server, job: &Arc<SlotMigration>) {
 }
 
 fn mark_foreign_slots(server: &Server, job: &SlotMigration) {
-    let Some(handle) = &server.cluster else { return };
+    let Some(handle) = server.cluster() else { return };
     // Under the cluster lock, so that no slot changes its owner between the check and the mark.
     handle.with_deferred_save(|cluster, _| {
         let primary = Some(cluster.primary_of(cluster.my_key()));
@@ -409,7 +409,7 @@ impl Import {
         if self.server.status.is_rejecting(RejectReason::AofWriteFailed) {
             return Err(ImportError::AofNotWritten);
         }
-        let map = self.server.cluster.as_ref().ok_or(ImportError::SourceNotOwner)?.map();
+        let map = self.server.cluster().ok_or(ImportError::SourceNotOwner)?.map();
         let has_map_changed = std::mem::replace(&mut self.map_version, map.version) != map.version;
         let is_reassigned = |slot| map.owner(slot) != Some(&self.job.source) || map.is_open(slot);
         if has_map_changed && self.job.slots().any(is_reassigned) {
@@ -688,7 +688,7 @@ impl Import {
         let job = self.job.clone();
         let finished = on_worker(&self.server, move |executor| {
             executor.with_barrier(|executor| {
-                let map = executor.server.cluster.as_ref().map(|cluster| cluster.map());
+                let map = executor.server.cluster().map(|cluster| cluster.map());
                 if !map.is_some_and(|map| job.slots().all(|slot| map.is_owned_by_my_shard(slot))) {
                     return Err(ImportError::GrantExpired);
                 }
@@ -739,7 +739,7 @@ fn check_job(job: &SlotMigration) -> Result<(), ImportError> {
 fn claim_slots(executor: &mut Executor, job: &SlotMigration) -> Result<(), ImportError> {
     let server = executor.server.clone();
     check_job(job)?;
-    let cluster = server.cluster.as_ref().ok_or(ImportError::SourceNotOwner)?;
+    let cluster = server.cluster().ok_or(ImportError::SourceNotOwner)?;
     let is_claimed = cluster.with_deferred_save(|cluster, now| {
         let source = cluster.find(&job.source);
         let is_owned_by_source = job.slots().all(|slot| cluster.owner(slot) == source);

@@ -82,7 +82,7 @@ impl ReplicaWait {
 /// Returns the replicas of this node according to the cluster, and whether each is marked as
 /// failed.
 fn cluster_replicas(server: &Server) -> Vec<(NodeId, bool)> {
-    let Some(cluster) = &server.cluster else { return Vec::new() };
+    let Some(cluster) = server.cluster() else { return Vec::new() };
     cluster.with_deferred_save(|cluster, _| {
         let replicas = cluster.myself().replicas.iter().map(|key| cluster.node(*key));
         replicas.map(|node| (node.id, node.has_flag(NodeFlags::FAIL))).collect()

@@ -34,8 +34,7 @@ async fn run(server: Arc<Server>, request: Arc<SlotMigration>) {
 
 /// Sends `CLUSTER SYNCSLOTS EXPORT`. The error is a description for the operator.
 async fn ask_source(server: &Server, request: &SlotMigration) -> Result<(), String> {
-    let (map, is_tls) =
-        (server.cluster.as_ref().map(|it| it.map()), server.config.tls_replication.get());
+    let (map, is_tls) = (server.cluster().map(|it| it.map()), server.config.tls_replication.get());
     let address = map.and_then(|map| map.address_of(&request.source, is_tls));
     let (host, port) = address.ok_or("The source node is unknown")?;
     let ends = request.ranges.iter().flat_map(|(first, last)| [first, last]);

@@ -223,7 +223,7 @@ impl EventLoop {
             let is_for_keys = !blocked.keys.is_empty();
             let is_reader = flags.intersects(ClientFlags::READONLY) && !blocked.command.is_write();
             match primary.as_ref().filter(|_| flags.intersects(ClientFlags::CAPA_REDIRECT)) {
-                _ if (if executor.server.is_cluster { is_for_keys } else { is_reader }) => None,
+                _ if (if executor.server.is_cluster() { is_for_keys } else { is_reader }) => None,
                 Some(it) if is_for_keys => {
                     Some(CommandError::Redirect(format!("{}:{}", it.host, it.port)))
                 }

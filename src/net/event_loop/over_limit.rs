@@ -72,7 +72,7 @@ impl EventLoop {
         };
         let (start, rest) = conn.query_buffer.split_at(conn.query_buffer.len().min(GREETING.len()));
         let is_known = |id: &[u8]| {
-            let cluster = self.executor.server.cluster.as_ref();
+            let cluster = self.executor.server.cluster();
             cluster.is_some_and(|cluster| cluster.read(|it| it.lookup_node(id).is_ok()))
         };
         match rest.get(..NodeId::LEN) {

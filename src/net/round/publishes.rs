@@ -33,7 +33,7 @@ impl Round {
             || client.is_killed()
             || client.info.has_pending_pushes()
             || !executor.is_in_batch()
-            || executor.server.cluster.is_some()
+            || executor.server.cluster().is_some()
             || executor.server.engine.durable_offset.holds_replies()
             || Restrictions::of(executor).excluded_flags().is_none()
         {

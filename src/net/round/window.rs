@@ -100,11 +100,11 @@ impl Round {
             data.db(command.db).prefetch_table(command.key.slot);
             self.window.push(command);
         }
-        if let Some(cluster) = &server.cluster {
+        if let Some(cluster) = server.cluster() {
             // Check slot ownership under the latches, so that it cannot change before the commands
             // run.
             let map = cluster.map();
-            let is_unstable = |token| server.is_cluster && !map.is_stable(token);
+            let is_unstable = |token| server.is_cluster() && !map.is_stable(token);
             let first_unstable = self.window.iter().position(|c| is_unstable(c.key.slot));
             self.window.truncate(first_unstable.unwrap_or(self.window.len()));
             if server.data_admission() != Admission::Run {

@@ -63,7 +63,7 @@ pub fn restore(server: &Server) -> io::Result<()> {
 
 /// Records which users the configuration has, so that a later start can detect a change.
 pub(super) fn record_own(server: &Server, users: &[Arc<User>]) {
-    if let Some(Err(error)) = server.consensus.get().map(|it| it.record_own_users(digest(users))) {
+    if let Some(Err(error)) = server.consensus().map(|it| it.record_own_users(digest(users))) {
         tracing::warn!("Could not save the copy of the shared users: {error}");
     }
 }
@@ -78,7 +78,7 @@ pub(super) fn discard(server: &Server) {
 }
 
 fn is_sharing(server: &Server) -> bool {
-    server.consensus.get().is_some_and(|it| it.shared_config().get(Section::Users).is_some())
+    server.consensus().is_some_and(|it| it.shared_config().get(Section::Users).is_some())
 }
 
 fn digest(users: &[Arc<User>]) -> u64 {

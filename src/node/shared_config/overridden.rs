@@ -67,7 +67,7 @@ impl LocalConfig {
     /// Returns the directives that do not have their effect.
     pub fn differences(&self, server: &Server) -> BTreeSet<String> {
         let (mut found, config) = (overridden_consistency(server), &server.config);
-        let Some(shared) = server.consensus.get().map(|it| it.shared_config()) else {
+        let Some(shared) = server.consensus().map(|it| it.shared_config()) else {
             return found;
         };
         for (name, value) in self.settings.lock().iter() {
@@ -132,7 +132,7 @@ pub(super) fn check_saved_password(server: &Server, consensus: &Arc<Consensus>) 
 
 /// These directives apply only to a new cluster or group.
 fn overridden_consistency(server: &Server) -> BTreeSet<String> {
-    let metadata = server.consensus.get().and_then(|it| it.metadata());
+    let metadata = server.consensus().and_then(|it| it.metadata());
     let Some(metadata) = metadata.filter(|it| it.mode != Mode::Enabling) else {
         return BTreeSet::new();
     };

@@ -37,7 +37,7 @@ impl CorruptTail {
         if !(is_short || counts_as_truncated && config.aof_load_truncated.get()) {
             return Ok(false);
         }
-        if !counts_as_truncated && let Some(consensus) = server.consensus.get() {
+        if !counts_as_truncated && let Some(consensus) = server.consensus() {
             consensus.forget_incarnation()?;
         }
         let copy = tail::cut(path, self.start)?;

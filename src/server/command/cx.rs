@@ -128,7 +128,7 @@ impl<'a> Cx<'a> {
     /// Returns the error of SELECT or MOVE for a database that does not exist. A cluster of Redis
     /// has only one, and clients recognize its error.
     pub fn no_database_error(&self) -> CommandError {
-        let has_one = self.server.is_cluster && self.server.engine.store.databases() == 1;
+        let has_one = self.server.is_cluster() && self.server.engine.store.databases() == 1;
         if !(has_one && self.identity().is_redis()) {
             return CommandError::err("DB index is out of range");
         }

@@ -13,7 +13,7 @@ impl Server {
     /// anyway.
     pub fn send_getack(&self) {
         let is_failing_over =
-            self.cluster.is_some() && self.pause.is_active_for(PausePurpose::Failover, unix_ms());
+            self.cluster().is_some() && self.pause.is_active_for(PausePurpose::Failover, unix_ms());
         if !is_failing_over && self.pause.purpose() != Some(PausePurpose::SaveOrLoad) {
             let wants_fsync = self.replication.wants_fsync.swap(false, Ordering::AcqRel)
                 && self.replication.replicas.lock().iter().any(|it| it.port != 0 && !it.is_foreign);

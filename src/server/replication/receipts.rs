@@ -18,7 +18,7 @@ pub(super) type AwaitedReplica = (NodeId, u64);
 impl Server {
     /// Makes replies wait for the replicas that the cluster state names.
     pub fn update_awaited_replicas(&self) {
-        let Some(cluster) = &self.cluster else { return };
+        let Some(cluster) = self.cluster() else { return };
         // Locked first, so that an older list cannot replace a newer one.
         let mut awaited = self.replication.awaited.lock();
         let nodes = cluster.read(|cluster| cluster.awaited_replicas());
@@ -65,7 +65,7 @@ impl Server {
     /// repeat a write that it may have.
     pub fn end_replica_wait(&self) {
         let (durable, mut awaited) = (&self.engine.durable_offset, self.replication.awaited.lock());
-        let Some(cluster) = self.cluster.as_ref().filter(|_| !awaited.is_empty()) else { return };
+        let Some(cluster) = self.cluster().filter(|_| !awaited.is_empty()) else { return };
         let kept = cluster.read(|cluster| cluster.surviving_offset()).max(durable.replicated());
         if kept < self.replication.last_write_offset(self.engine.oplog.end()) {
             self.disconnect_all_clients(" with unconfirmed writes");

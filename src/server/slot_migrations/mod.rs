@@ -472,7 +472,7 @@ impl Server {
 
     /// Replaces the tracked imports with those that a loaded snapshot records.
     pub fn restore_slot_imports(&self, imports: Vec<(NodeId, SlotRanges)>) {
-        let Some(cluster) = &self.cluster else { return };
+        let Some(cluster) = self.cluster() else { return };
         let map = cluster.map();
         let migrations = &self.slot_migrations;
         // The outcome of the previously tracked imports is in a part of the log that was skipped.

@@ -131,7 +131,7 @@ fn debug(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
 
 /// Handles `DEBUG CLUSTERLINK KILL <direction> <node>`.
 fn kill_cluster_links(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    let Some(cluster) = &cx.server.cluster else {
+    let Some(cluster) = cx.server.cluster() else {
         return Err(CommandError::err(
             "Debug option only available for cluster mode enabled setup!",
         ));
@@ -157,7 +157,7 @@ fn kill_cluster_links(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
 /// non-numeric value counts as 0.
 fn set_bus_fault(cx: &mut ManualCx<'_>, name: &str, value: &[u8]) {
     let value = parse_i64(value).and_then(|value| i32::try_from(value).ok()).unwrap_or(0);
-    if let Some(cluster) = &cx.server.cluster {
+    if let Some(cluster) = cx.server.cluster() {
         cluster.with(|cluster, _| {
             let faults = cluster.faults();
             match name {

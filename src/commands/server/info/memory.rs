@@ -76,7 +76,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("mem_replicas_repl_buffer", 0);
     out.field("mem_clients_slaves", log.replicas);
     out.field("mem_clients_normal", server.clients.memory_with_admin());
-    let cluster = server.cluster.as_ref();
+    let cluster = server.cluster();
     let links =
         cluster.map_or(0, |cluster| cluster.with(|cluster, _| cluster.links_memory_usage()));
     out.field("mem_cluster_links", links);

@@ -43,7 +43,7 @@ pub(super) fn server(out: &mut InfoWriter<'_>) {
     out.field("redis_git_sha1", "00000000");
     out.field("redis_git_dirty", 0);
     out.field("redis_build_id", "0");
-    let mode = if server.is_cluster { "cluster" } else { "standalone" };
+    let mode = if server.is_cluster() { "cluster" } else { "standalone" };
     out.field(identity.select("redis_mode", "server_mode"), mode);
     out.field("os", &*OS);
     out.field("arch_bits", usize::BITS);
@@ -298,7 +298,7 @@ pub(super) fn replication(out: &mut InfoWriter<'_>) {
 /// Writes whether a cluster node waits for its replicas, and whether it could succeed its primary.
 fn write_replica_wait_fields(out: &mut InfoWriter<'_>) {
     let server = out.server;
-    let Some(cluster) = &server.cluster else { return };
+    let Some(cluster) = server.cluster() else { return };
     cluster.read(|cluster| {
         let mode = match () {
             () if server.strong().is_some() => "strong",
@@ -422,7 +422,7 @@ fn search_fields(out: &mut InfoWriter<'_>) {
 
 pub(super) fn cluster(out: &mut InfoWriter<'_>) {
     out.section("Cluster");
-    out.field("cluster_enabled", u8::from(out.server.is_cluster));
+    out.field("cluster_enabled", u8::from(out.server.is_cluster()));
     if out.server.is_group() {
         out.field("group_name", out.server.config.group_name.string());
     }
@@ -434,7 +434,7 @@ pub(super) fn cluster_info(out: &mut InfoWriter<'_>) {
     if out.server.is_group() && !out.is_named {
         // A client that reads all sections must not find the state and the slots of a cluster.
         out.text.push_str(&crate::commands::cluster::consensus_info_text(out.server));
-    } else if let Some(cluster) = &out.server.cluster {
+    } else if let Some(cluster) = out.server.cluster() {
         out.text.push_str(&crate::commands::cluster::info_text(out.server, cluster));
     }
 }
