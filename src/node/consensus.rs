@@ -8,17 +8,19 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tsubame_base::shard::WakeSet;
-use tsubame_base::sys::monotonic_ms;
-use tsubame_cluster::{ClusterHandle, NodeId};
+use tsubame_base::sys::{monotonic_ms, unix_ms};
+use tsubame_cluster::ClusterHandle;
+use tsubame_cluster::role::Role;
 use tsubame_config::{AppendFsync, ClusterConsistency, Config};
 use tsubame_consensus::{
-    Blob, Consensus, ConsensusError, Fault, Fsync, LoadedData, Options, Origin, Section, ServerRole,
+    Blob, Consensus, ConsensusError, Fault, Fsync, LoadedData, Observation, Options, Origin,
+    RoleRequest, Section,
 };
 
-use super::cluster::{Host, apply_cluster_role};
+use super::cluster::{Host, request_cluster_role};
 use crate::dispatch::{Executor, STACK_BYTES, under_barrier};
 use crate::persistence::{Persistence, reconcile_slots_with_keys};
-use crate::replication::{connect, record_repl_id_in_aof, start_backlog};
+use crate::replication::{connect, request_role};
 use crate::server::replication::ReplicaState;
 use crate::server::{PauseKind, RejectReason, Server};
 use crate::session::Message;
@@ -46,16 +48,16 @@ pub(super) fn start(
         unknown_extension: config.send_unknown_extension.get(),
     };
     let consensus = Consensus::start(options, cluster.clone(), host.clone())?;
-    let consensus = host.server.consensus.get_or_init(|| consensus);
+    host.server.deployment.set_consensus(consensus.clone());
     if config.is_group() {
         consensus.spawn(super::group::share_users(host.server.clone(), consensus.clone()));
     }
-    Ok(consensus.clone())
+    Ok(consensus)
 }
 
 /// Reports the data that was loaded at startup, before any replication link starts.
 pub fn record_loaded_data(server: &Server) {
-    if let Some(consensus) = server.consensus.get() {
+    if let Some(consensus) = server.consensus() {
         let is_from_aof = server.config.appendonly.get();
         let has_libraries = server.scripting.functions.get().libraries().next().is_some();
         let has_data = server.engine.store.has_keys() || has_libraries;
@@ -68,7 +70,7 @@ pub fn record_loaded_data(server: &Server) {
 
 /// Reports a clean shutdown, after replication has stopped and the AOF is closed.
 pub fn record_shutdown(server: &Server) {
-    if let Some(consensus) = server.consensus.get() {
+    if let Some(consensus) = server.consensus() {
         consensus.record_shutdown(position(server), syncs_always(&server.config));
     }
 }
@@ -81,6 +83,14 @@ fn syncs_always(config: &Config) -> bool {
 
 fn position(server: &Server) -> (String, u64) {
     (server.replication.history().id.to_string(), server.engine.oplog.end())
+}
+
+fn disk_fault(server: &Server) -> Option<Fault> {
+    let is_hung = Persistence::of(server).aof.blocked_for_ms() > server.config.node_timeout_ms();
+    match is_hung || server.status.is_rejecting(RejectReason::AofWriteFailed) {
+        true => Some(Fault::Disk),
+        false => server.status.is_rejecting(RejectReason::SaveFailed).then_some(Fault::Snapshot),
+    }
 }
 
 impl tsubame_consensus::Host for Host {
@@ -108,46 +118,31 @@ impl tsubame_consensus::Host for Host {
         }
     }
 
-    fn disk_fault(&self) -> Option<Fault> {
-        let (server, status) = (&self.server, &self.server.status);
-        let is_hung =
-            Persistence::of(server).aof.blocked_for_ms() > server.config.node_timeout_ms();
-        match is_hung || status.is_rejecting(RejectReason::AofWriteFailed) {
-            true => Some(Fault::Disk),
-            false => status.is_rejecting(RejectReason::SaveFailed).then_some(Fault::Snapshot),
-        }
-    }
-
-    fn is_persistent(&self) -> bool {
-        let config = &self.server.config;
-        config.appendonly.get() || !config.save.get().is_empty() || !config.backup_url.is_empty()
-    }
-
-    fn has_long_command(&self) -> bool {
-        let seen_ms = self.server.status.long_barrier_ms.load(Ordering::Relaxed);
-        self.server.engine.store.lock_table.has_owners()
-            || monotonic_ms() < seen_ms + SLICE_INTERVAL_MS
-    }
-
-    fn is_paused(&self) -> bool {
-        self.server.pause.kind(tsubame_base::sys::unix_ms()) == Some(PauseKind::All)
-    }
-
-    fn silent_replicas(&self) -> Vec<NodeId> {
-        let since_ms = monotonic_ms().saturating_sub(self.server.config.node_timeout_ms() / 2);
-        (self.server.replication.replicas().into_iter())
-            .filter(|it| it.state() == ReplicaState::Online)
-            .filter(|it| it.last_input_ms.load(Ordering::Relaxed) < since_ms)
-            .filter_map(|it| it.node)
-            .collect()
-    }
-
-    fn awaited_offset(&self) -> Option<u64> {
-        let replication = &self.server.replication;
+    fn observe(&self) -> Observation {
+        let server = &*self.server;
+        let Server { config, replication, slot_migrations, status, .. } = server;
+        let now_ms = monotonic_ms();
+        let mut online = replication.replicas();
+        online.retain(|it| it.state() == ReplicaState::Online);
+        let since_ms = now_ms.saturating_sub(config.node_timeout_ms() / 2);
+        let silent = online.iter().filter(|it| it.last_input_ms.load(Ordering::Relaxed) < since_ms);
         // With a failing AOF, this node withholds its acknowledgements.
         let is_reading = replication.is_reading.load(Ordering::Relaxed)
-            && !self.server.status.is_rejecting(RejectReason::AofWriteFailed);
-        is_reading.then(|| replication.received.load(Ordering::Relaxed))
+            && !status.is_rejecting(RejectReason::AofWriteFailed);
+        Observation {
+            disk_fault: disk_fault(server),
+            is_persistent: config.appendonly.get()
+                || !config.save.get().is_empty()
+                || !config.backup_url.is_empty(),
+            has_long_command: server.engine.store.lock_table.has_owners()
+                || now_ms < status.long_barrier_ms.load(Ordering::Relaxed) + SLICE_INTERVAL_MS,
+            is_paused: server.pause.kind(unix_ms()) == Some(PauseKind::All),
+            is_migrating: slot_migrations.is_any_running(true)
+                || slot_migrations.is_any_running(false),
+            online_replicas: online.iter().filter_map(|it| it.node).collect(),
+            silent_replicas: silent.filter_map(|it| it.node).collect(),
+            awaited_offset: is_reading.then(|| replication.received.load(Ordering::Relaxed)),
+        }
     }
 
     fn greet(&self, (host, port): (String, u16)) -> BoxFuture<'_, bool> {
@@ -158,16 +153,6 @@ impl tsubame_consensus::Host for Host {
                 Err(_) => false,
             }
         })
-    }
-
-    fn online_replicas(&self) -> Vec<NodeId> {
-        let replicas = self.server.replication.replicas().into_iter();
-        replicas.filter(|it| it.state() == ReplicaState::Online).filter_map(|it| it.node).collect()
-    }
-
-    fn is_migrating(&self) -> bool {
-        let migrations = &self.server.slot_migrations;
-        migrations.is_any_running(true) || migrations.is_any_running(false)
     }
 
     fn entry_names(&self, section: Section) -> Result<Vec<Blob>, ConsensusError> {
@@ -201,42 +186,29 @@ impl tsubame_consensus::Host for Host {
 
     fn apply_exclusively(&self) -> BoxFuture<'_, ()> {
         let apply = |executor: &mut Executor| {
-            if let Some(consensus) = executor.server.consensus.get().cloned() {
-                consensus.apply(&mut UnderBarrier(executor));
+            if let Some(consensus) = executor.server.consensus().cloned() {
+                consensus.apply(&mut |request| take_role(executor, request));
             }
         };
         Box::pin(async move { _ = under_barrier(&self.server, apply).await })
     }
 }
 
-/// An executor that holds the global barrier.
-struct UnderBarrier<'a>(&'a mut Executor);
-
-impl ServerRole for UnderBarrier<'_> {
-    fn end_term(&mut self, stays_primary: bool) {
-        self.0.server.end_term(stays_primary);
-    }
-
-    fn apply_cluster_role(&mut self) {
-        apply_cluster_role(&self.0.server, &mut self.0.effects.log);
-        // The AOF gets its guard when the strong mode begins.
-        Persistence::of(&self.0.server).aof.wake();
-    }
-
-    fn start_term(&mut self, term: u64) -> u64 {
-        let server = self.0.server.clone();
-        // The shard may have lost slots while this node was down.
-        reconcile_slots_with_keys(self.0);
-        let log = &mut self.0.effects.log;
-        start_backlog(&server, log);
-        if server.replication.start_term(server.engine.oplog.end(), term) {
-            record_repl_id_in_aof(&server);
+/// Serves a request of the consensus service under the global barrier. Returns the resulting role.
+fn take_role(executor: &mut Executor, request: RoleRequest) -> Role {
+    let server = executor.server.clone();
+    match request {
+        RoleRequest::Exactly(role) => request_role(&server, &mut executor.effects.log, role),
+        RoleRequest::FromCluster { term } => {
+            let starts_term = term.is_some() && term != server.replication.role().term();
+            request_cluster_role(&server, &mut executor.effects.log, term);
+            // The AOF gets its guard when the strong mode begins.
+            Persistence::of(&server).aof.wake();
+            if starts_term {
+                // The shard may have lost slots while this node was down.
+                reconcile_slots_with_keys(executor);
+            }
         }
-        server.engine.durable_offset.set_waits_for_commit(true);
-        log.set_tracks_keys(true);
-        // After a restart, an offset of 0 then always means that the files are missing.
-        log.push(0, [&b"PING"[..]].into_iter());
-        server.update_log_state(log);
-        server.engine.oplog.end()
     }
+    server.replication.role()
 }

@@ -13,6 +13,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tsubame_base::sys::monotonic_ms;
+use tsubame_cluster::role::Role;
 use tsubame_config::RdbFormat;
 use tsubame_storage::keyspace::may_have_member_ttls;
 use tsubame_storage::oplog::Reader;
@@ -27,7 +28,7 @@ use super::transfer::{TransferError, TransferReader};
 use crate::dispatch::under_barrier;
 use crate::persistence::save::rdb_encoder;
 use crate::persistence::{Persistence, aof_lag_bytes};
-use crate::replication::become_primary;
+use crate::replication::request_role;
 use crate::replication::role::start_backlog;
 use crate::server::Server;
 use crate::server::replication::{
@@ -114,7 +115,7 @@ impl Drop for ReplicaRegistration {
         replication.replica_count.fetch_sub(1, Ordering::Relaxed);
         replication.refresh_good_replicas(&server.config);
         server.clients.remove(&replica.info);
-        if let Some(cluster) = &server.cluster {
+        if let Some(cluster) = server.cluster() {
             cluster.report_replication_change();
         }
     }
@@ -329,7 +330,7 @@ impl ReplicaFeed {
     /// Waits until `nodes.conf` lists the replica in this shard. After a crash, the primary then
     /// waits for every node that may have more data. See `docs/internals/primary-restart.md`.
     async fn persist_cluster_replica(&self) -> io::Result<()> {
-        let (Some(cluster), Some(id)) = (&self.server.cluster, self.handshake.node) else {
+        let (Some(cluster), Some(id)) = (self.server.cluster(), self.handshake.node) else {
             return Ok(());
         };
         let deadline_ms = monotonic_ms() + self.server.config.node_timeout_ms();
@@ -378,8 +379,10 @@ impl ReplicaFeed {
             let may_promote = is_same_history && server.promotion_blocker().is_none();
             // The old primary may retry because it missed the reply, so an existing primary accepts
             // too.
+            if may_promote && server.replication.is_replica() {
+                request_role(&server, &mut executor.effects.log, Role::Primary(None));
+            }
             !server.replication.is_replica()
-                || may_promote && become_primary(&server, &mut executor.effects.log)
         });
         match is_primary.await {
             Some(true) => Ok(()),
@@ -547,7 +550,7 @@ impl ReplicaFeed {
         replica.is_loading.store(false, Ordering::Relaxed);
         replica.last_input_ms.store(monotonic_ms(), Ordering::Relaxed);
         replica.set_state(ReplicaState::Online);
-        if let Some(cluster) = &self.server.cluster {
+        if let Some(cluster) = self.server.cluster() {
             cluster.report_replication_change();
         }
         // This link has a reader of its own.

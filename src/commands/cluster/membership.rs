@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_cluster::NodeId;
+use tsubame_cluster::role::Role;
 use tsubame_cluster::settings::BUS_PORT_OFFSET;
 use tsubame_cluster::state::{AdminError, FailoverMode};
 
@@ -15,6 +16,7 @@ use crate::commands::{
 };
 use crate::dispatch::forget_indexes;
 use crate::node::cluster::apply_cluster_role;
+use crate::replication::request_role;
 use crate::server::RejectReason;
 use crate::session::ClientFlags;
 
@@ -193,7 +195,7 @@ fn meet(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn forget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if let Some((consensus, node)) = cx.server.consensus.get().zip(NodeId::parse(args.at(2))) {
+    if let Some((consensus, node)) = cx.server.consensus().zip(NodeId::parse(args.at(2))) {
         consensus.check_removable(&node)?;
     }
     cluster_or_group(cx.server)?.with(|cluster, now| cluster.forget(now, args.at(2)))?;
@@ -213,7 +215,7 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.client.flags.intersects(ClientFlags::REPLAY) {
         return discard_replica_data(cx);
     }
-    if let Some(consensus) = cx.server.consensus.get() {
+    if let Some(consensus) = cx.server.consensus() {
         consensus.check_removable(cluster.map().my_id())?;
     }
     prepare_to_leave_shard(cx)?;
@@ -222,15 +224,17 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         let was_replica = cluster.myself().is_replica();
         cluster.reset(now, hard, has_keys).map(|()| was_replica)
     })?;
-    cx.server.end_term(true);
+    if cx.server.replication.role().term().is_some() {
+        request_role(cx.server, &mut cx.ks.effects.log, Role::Primary(None));
+    }
     if had_peers {
         disconnect_subscribers(cx);
     }
-    if let Some(Err(error)) = cx.server.consensus.get().map(|consensus| consensus.leave_cluster()) {
+    if let Some(Err(error)) = cx.server.consensus().map(|consensus| consensus.leave_cluster()) {
         tracing::warn!("CLUSTER RESET: {error}");
     }
     apply_cluster_role(cx.server, &mut cx.ks.effects.log);
-    if cx.server.is_cluster {
+    if cx.server.is_cluster() {
         forget_indexes(cx.server, &mut cx.ks);
     }
     if was_replica {
@@ -321,7 +325,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let names_replica = args.len() == 5 && args.is(3, "replicaid") && is_replicated;
     let is_loading = || cx.server.status.is_rejecting(RejectReason::Loading);
     let is_named = || {
-        let cluster = cx.server.cluster.as_ref();
+        let cluster = cx.server.cluster();
         cluster.is_some_and(|cluster| cluster.map().my_id().as_str().as_bytes() == args.at(4))
     };
     if names_replica && (is_loading() || !is_named()) {

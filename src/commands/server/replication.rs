@@ -4,13 +4,12 @@
 use tsubame_base::protocol::{Args, escape_arg, parse_i64, split_quoted};
 use tsubame_base::sys::monotonic_ms;
 use tsubame_cluster::NodeId;
+use tsubame_cluster::role::{Role, Upstream};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::replication::{
-    FailoverError, abort_failover, become_primary, become_replica, start_failover,
-};
+use crate::replication::{FailoverError, abort_failover, request_role, start_failover};
 use crate::server::replication::{
     Failover, FailoverState, NATIVE_CAPA, REPLAY_SETTINGS, RdbFilter, ReplicaState, SyncRequest,
     TSUBAME_CAPA,
@@ -141,7 +140,7 @@ pub(super) static COMMANDS: &[&CommandSpec] =
     &[&REPLICAOF, &SLAVEOF, &ROLE, &REPLCONF, &PSYNC, &SYNC, &FAILOVER];
 
 fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if cx.server.is_cluster {
+    if cx.server.is_cluster() {
         return Err(CommandError::err(
             "FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
         ));
@@ -192,7 +191,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 /// changes.
 fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let server = cx.server;
-    if server.is_cluster {
+    if server.is_cluster() {
         return Err(CommandError::err("REPLICAOF not allowed in cluster mode."));
     }
     if server.is_group() {
@@ -203,7 +202,8 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let origin = format!("(user request from 'id={} addr={}')", cx.client.id, cx.client.info.addr);
     if args.is(1, "no") && args.is(2, "one") {
-        if become_primary(server, &mut cx.ks.effects.log) {
+        if server.replication.is_replica() {
+            request_role(server, &mut cx.ks.effects.log, Role::Primary(None));
             tracing::info!("PRIMARY MODE enabled {origin}");
         }
         cx.reply.ok();
@@ -222,7 +222,7 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     tracing::info!("REPLICAOF {host}:{port} enabled {origin}");
-    become_replica(server, &mut cx.ks.effects.log, host, port, None);
+    request_role(server, &mut cx.ks.effects.log, Role::Replica(Upstream { id: None, host, port }));
     cx.reply.ok();
     Ok(())
 }
@@ -235,7 +235,7 @@ fn role(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         reply.bulk_str("slave");
         reply.bulk_str(&primary.host);
         reply.int(i64::from(primary.port));
-        reply.bulk_str(primary.link.name());
+        reply.bulk_str(primary.link.state.name());
         let is_connected = server.replication.is_link_up();
         reply.int(if is_connected { offset } else { -1 });
         return Ok(());
@@ -308,10 +308,10 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 handshake.node = Some(id);
             }
             // Specific to Tsubame: succeeds if this node is the primary of that term.
-            b"term" if cx.server.cluster.is_some() => {
+            b"term" if cx.server.cluster().is_some() => {
                 let term = cx.server.strong().and_then(|consensus| consensus.active_term());
                 let is_unknown =
-                    |id| cx.server.cluster.iter().any(|it| it.read(|it| it.find(&id).is_none()));
+                    |id| cx.server.cluster().is_some_and(|it| it.read(|it| it.find(&id).is_none()));
                 if handshake.node.is_some_and(is_unknown) {
                     return Err(CommandError::err(
                         "The primary does not know this node. A node that was removed can join \
@@ -388,7 +388,7 @@ fn psync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     // After a restart of this primary, a replica may have newer data. That replica must take over
     // instead of losing its data in a full sync.
-    let cluster = cx.server.cluster.as_ref();
+    let cluster = cx.server.cluster();
     if cluster
         .is_some_and(|cluster| cluster.with_deferred_save(|cluster, _| cluster.is_recovering()))
     {
