@@ -664,7 +664,7 @@ impl Export {
         let time_limit = self.server.config.cluster_manual_failover_timeout.get();
         let deadline = Instant::now() + time_limit.max(GOSSIP_TIMEOUT_MIN);
         let has_target_failed = || {
-            let cluster = self.server.cluster.as_ref();
+            let cluster = self.server.cluster();
             cluster.is_some_and(|it| it.read(|it| it.has_target_failed(&self.job.target)))
         };
         while !self.have_slots_moved() {

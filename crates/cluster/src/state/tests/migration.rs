@@ -75,7 +75,7 @@ impl Simulation {
                 data: Data { writes, is_importing: index == target },
                 offset: node.offset,
                 last_primary_contact: node.last_primary_contact,
-                was_replica: node.primary_port.is_some(),
+                was_replica: node.primary_port().is_some(),
                 ..Server::default()
             }
         });
@@ -135,7 +135,7 @@ impl Migration {
 
     fn update_data(&mut self, sim: &mut Simulation, node: usize) {
         let (server, sim_node) = (&mut self.servers[node], &mut sim.nodes[node]);
-        if !sim_node.alive || sim_node.primary_port.is_some() {
+        if !sim_node.alive || sim_node.primary_port().is_some() {
             server.held.clear();
             self.source_check_at.take_if(|_| node == self.source);
             self.step = if node == self.target { Step::Ended } else { self.step };
@@ -154,7 +154,7 @@ impl Migration {
         let contact = sim_node.last_primary_contact;
         let has_streamed = std::mem::replace(&mut server.last_primary_contact, contact) < contact;
         let was_replica =
-            std::mem::replace(&mut server.was_replica, sim_node.primary_port.is_some());
+            std::mem::replace(&mut server.was_replica, sim_node.primary_port().is_some());
         match sim.primary_of(node) {
             Some(primary) if has_streamed => {
                 self.servers[node].data = self.servers[primary].data.clone();

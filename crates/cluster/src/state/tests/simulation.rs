@@ -461,7 +461,7 @@ impl Simulation {
 
     /// Returns the node that the server of `node` replicates.
     pub(super) fn primary_of(&self, node: usize) -> Option<usize> {
-        self.nodes[node].primary_port.map(|port| usize::from(port - PORT))
+        self.nodes[node].primary_port().map(|port| usize::from(port - PORT))
     }
 
     pub(super) fn is_partitioned(&self, a: usize, b: usize) -> bool {
