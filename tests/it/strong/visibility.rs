@@ -239,7 +239,7 @@ fn held_messages_are_bounded_and_dropped_on_demotion() {
         let script = "local m = string.rep('x', 2^20) \
                       for i = 1, 70 do redis.call('PUBLISH', 'channel', m) end";
         let mut publisher = send(&cluster, &format!("EVAL \"{script}\" 0"));
-        assert_eq!(cluster.info(0, "stats_messages_publish_dropped"), "6");
+        cluster.wait_for_info(0, "stats_messages_publish_dropped", "6");
         cluster.wait_for_reply(1, "DBSIZE", ":1");
         assert_eq!(cluster.call(1, "CLUSTER FAILOVER FORCE"), "+OK");
         assert!(publisher.read().is_err());
