@@ -663,12 +663,12 @@ impl Export {
     async fn wait_for_new_owner(&self) -> Result<(), ExportError> {
         let time_limit = self.server.config.cluster_manual_failover_timeout.get();
         let deadline = Instant::now() + time_limit.max(GOSSIP_TIMEOUT_MIN);
-        let has_target_failed = || {
+        let is_target_replaced = || {
             let cluster = self.server.cluster();
-            cluster.is_some_and(|it| it.read(|it| it.has_target_failed(&self.job.target)))
+            cluster.is_some_and(|it| it.read(|it| it.is_target_replaced(&self.job.target)))
         };
         while !self.have_slots_moved() {
-            if Instant::now() > deadline || has_target_failed() {
+            if Instant::now() > deadline || is_target_replaced() {
                 return Err(ExportError::Unconfirmed);
             }
             tokio::time::sleep(Duration::from_millis(2)).await;

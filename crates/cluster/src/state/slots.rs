@@ -118,11 +118,17 @@ impl Cluster {
         self.deferred.broadcast_pong = true;
     }
 
-    /// Returns `true` if the source of a migration must stop waiting for the claim of `target`, and
-    /// revoke the grant. The claim could otherwise arrive after a replica has replaced the target
-    /// without these slots.
-    pub fn has_target_failed(&self, target: &NodeId) -> bool {
-        self.find(target).is_none_or(|key| self.node(key).is_failing())
+    /// Returns `true` if the `target` of a migration has failed, and a replica has replaced it. The
+    /// source then revokes its grant, because a late claim would leave that shard with two primaries.
+    /// A target that is only unreachable may still be about to claim the slots.
+    pub fn is_target_replaced(&self, target: &NodeId) -> bool {
+        let Some(target) = self.find(target).map(|key| self.node(key)) else { return false };
+        let is_successor = |node: &Node| {
+            node.is_primary()
+                && node.shard == target.shard
+                && node.config_epoch > target.config_epoch
+        };
+        target.is_failing() && self.nodes.values().any(is_successor)
     }
 
     /// Returns whether this node may resume serving `slots`, which it granted to `target` over a

@@ -180,3 +180,17 @@ fn grant_is_revoked_only_if_the_target_cannot_win_the_slot() {
         });
     }
 }
+
+/// The target may be waiting for the barrier with its claim, and only its link to the source is down.
+#[test]
+fn source_keeps_waiting_for_a_target_that_no_replica_has_replaced() {
+    with_seeds(1, |sim| {
+        let mut sim = super::failover::with_replicas(sim, 1);
+        let target = sim.nodes[1].cluster.myself().id;
+        sim.blocked_pairs = [(0, 1)].into();
+        sim.run_until(5000, |sim| sim.has_flag(0, 1, NodeFlags::PFAIL));
+        assert!(!sim.nodes[0].cluster.is_target_replaced(&target));
+        sim.kill(1);
+        sim.run_until(10_000, |sim| sim.nodes[0].cluster.is_target_replaced(&target));
+    });
+}

@@ -251,7 +251,7 @@ impl Migration {
         if !cluster.myself().slots.contains(slot) {
             self.source_check_at = None;
         } else if now >= check_at
-            || is_granted && self.closed_at.is_none() && cluster.has_target_failed(&target_id)
+            || is_granted && self.closed_at.is_none() && cluster.is_target_replaced(&target_id)
         {
             let closed_at = *self.closed_at.get_or_insert(now);
             let resumes =
