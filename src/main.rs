@@ -28,6 +28,7 @@ extern "C" fn hypot(x: f64, y: f64) -> f64 {
 
 fn main() -> ExitCode {
     process::title::prepare();
+    tsubame_base::sys::close_new_files_to_others();
     commands::value_types::register(&[]);
     let args = cli::arguments();
     let program = std::env::args().next().unwrap_or_default();
@@ -52,7 +53,8 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
         Err(error) => {
-            tracing::warn!("{error}");
+            let text = error.to_string();
+            text.trim().lines().for_each(|line| tracing::warn!("{line}"));
             ExitCode::FAILURE
         }
     }

@@ -34,7 +34,10 @@ pub mod trim;
 #[cfg(not(feature = "jemalloc"))]
 pub use allocator::Allocator;
 pub use capacity::{Buffer, CapacityCheck, retained_bytes, share_retained_capacity};
-pub use files::{create_temp_file, replace_file, replace_file_with_mode, sync_parent_dir};
+pub use files::{
+    close_new_files_to_others, create_temp_file, inherit_mode, replace_file,
+    replace_file_with_mode, sync_parent_dir,
+};
 #[cfg(feature = "jemalloc")]
 pub use heap::Allocator;
 pub use lazy_free::LazyFree;

@@ -25,7 +25,7 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use tsubame_base::sys::replace_file;
+use tsubame_base::sys::{inherit_mode, replace_file};
 use tsubame_config::{quote, split_args};
 
 /// The length limit of a manifest line, including the newline.
@@ -196,7 +196,23 @@ impl Manifest {
             guard.base_bytes.get_or_insert(base_len);
             fs::File::create(path.with_file_name(&guard.name))?;
         }
+        self.inherit_modes(path)?;
         replace_file(path, &self.to_text())
+    }
+
+    /// Gives each file that the manifest at `path` does not list the mode of its predecessor there.
+    fn inherit_modes(&self, path: &Path) -> io::Result<()> {
+        let Ok(Some(old)) = Self::read(path) else { return Ok(()) };
+        let last = old.incr_files.last().or(old.base.as_ref());
+        let bases = self.base.iter().map(|new| (new, old.base.as_ref().or(last)));
+        for (new, predecessor) in bases.chain(self.incr_files.iter().map(|new| (new, last))) {
+            let file = path.with_file_name(&new.name);
+            let is_new = old.files().all(|it| it.name != new.name) && file.exists();
+            if let Some(predecessor) = predecessor.filter(|_| is_new) {
+                inherit_mode(&file, &path.with_file_name(&predecessor.name))?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the base and incremental files in load order.
