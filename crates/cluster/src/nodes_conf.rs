@@ -491,6 +491,7 @@ impl NodesFile {
 
     fn write_and_rename(&self, temp_path: &Path, text: &str, fsync: bool) -> io::Result<File> {
         let mut file = File::create(temp_path)?;
+        tsubame_base::sys::inherit_mode(temp_path, &self.path)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         file.write_all(text.as_bytes())?;
         if fsync {

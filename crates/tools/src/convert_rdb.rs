@@ -2,9 +2,10 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use tsubame_base::sys::{create_temp_file, sync_parent_dir};
+use tsubame_base::sys::{create_temp_file, inherit_mode, sync_parent_dir};
 use tsubame_config::Config;
 use tsubame_storage::keyspace::FromConfig;
 use tsubame_storage::rdb::{Format, RdbError, convert_native};
@@ -41,7 +42,10 @@ pub(super) fn run(Args { input, output }: &Args) -> io::Result<()> {
 
 fn convert(input: &Path, temp: &Path, output: &Path) -> Result<(Format, u64), RdbError> {
     let (input, file) = (File::open(input)?, create_temp_file(temp)?);
-    file.set_permissions(input.metadata()?.permissions())?;
+    file.set_permissions(PermissionsExt::from_mode(
+        input.metadata()?.permissions().mode() & 0o770,
+    ))?;
+    inherit_mode(temp, output)?;
     let converted = convert_native(input, &file, &Limits::from_config(&Config::default()))?;
     file.sync_all()?;
     fs::rename(temp, output)?;

@@ -35,6 +35,7 @@ impl JournalFile {
     /// Creates the journal that will replace the present one.
     pub(super) fn create_next(dump: &Path) -> io::Result<Self> {
         let next = Self::lock(dump, &next_path(dump), true)?;
+        tsubame_base::sys::inherit_mode(&next_path(dump), &journal_path(dump))?;
         next.file.set_len(0)?;
         next.file.set_len(HEADER_BYTES)?;
         Ok(next)

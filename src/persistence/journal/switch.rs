@@ -81,6 +81,7 @@ impl<'a> Switch<'a> {
 
     /// Renames `snapshot`, a synced file, to its destination, and continues the log behind it.
     pub(in crate::persistence) fn install(mut self, snapshot: &Path) -> io::Result<()> {
+        tsubame_base::sys::inherit_mode(snapshot, &self.dump)?;
         // Keeps the rename from freeing a large file while writers wait.
         let _replaced = File::open(&self.dump);
         let directory = guest::lock_directory(&self.dump);
