@@ -405,7 +405,8 @@ pub fn spawn_signal_thread(server: Arc<Server>, mut signals: Signals) -> io::Res
             if signal == SIGALRM {
                 let threads = tsubame_base::sys::os::thread_report();
                 let threads = threads.unwrap_or_else(|error| error.to_string());
-                tracing::warn!("Received SIGALRM. The threads:\n{}", threads.trim_end());
+                tracing::warn!("Received SIGALRM. The threads:");
+                threads.lines().for_each(|line| tracing::warn!("{line}"));
                 continue;
             }
             let name = if signal == SIGINT { "SIGINT" } else { "SIGTERM" };
