@@ -3,7 +3,8 @@
 //! `trace!` maps to Valkey's level debug, `debug!` to verbose, `info!` to notice, and `warn!` and
 //! `error!` to warning. The directives `loglevel`, `log-format`, `log-timestamp-format` and
 //! `logfile` are read for every line, so `CONFIG SET` takes effect immediately. The file is
-//! reopened for every line, so it can be rotated by renaming it.
+//! reopened for every line, so it can be rotated by renaming it. An event is one line, whatever
+//! text from a client or a peer it contains.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -16,6 +17,7 @@ use tracing::field::{Field, Visit};
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tsubame_base::text::one_line;
 use tsubame_config::{Choice, Config, LogFormat, LogLevel, LogTimestampFormat};
 
 /// The replication role shown in every log line.
@@ -169,10 +171,11 @@ impl LogLine<'_> {
                     LogLevel::Notice => '*',
                     LogLevel::Warning | LogLevel::Nothing => '#',
                 };
-                format!("{pid}:{role} {time} {mark} {}\n", self.message)
+                format!("{pid}:{role} {time} {mark} {}\n", one_line(self.message))
             }
             LogFormat::Logfmt => {
                 let message = self.message.replace('"', "'").replace(['\n', '\r'], " ");
+                let message = one_line(&message);
                 format!(
                     "pid={pid} role={role} timestamp=\"{time}\" level={level} \
                      message=\"{message}\"\n"
@@ -210,7 +213,7 @@ fn json_string(text: &str) -> String {
             '\t' => out.push_str("\\t"),
             '\u{8}' => out.push_str("\\b"),
             '\u{c}' => out.push_str("\\f"),
-            c if c < ' ' => {
+            c if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}') => {
                 let _ = write!(out, "\\u{:04x}", c as u32);
             }
             c => out.push(c),
@@ -253,7 +256,7 @@ impl Syslog {
         let priority = self.facility * 8 + severity;
         let (ident, pid) = (&self.ident, std::process::id());
         let time = Local::now().format("%b %e %H:%M:%S");
-        let line = format!("<{priority}>{time} {ident}[{pid}]: {message}");
+        let line = format!("<{priority}>{time} {ident}[{pid}]: {}", one_line(message));
         // An overloaded or stopped daemon must not block the server.
         let _ = self.socket.send(line.as_bytes());
     }
@@ -291,6 +294,19 @@ mod tests {
             "{\"pid\":42,\"role\":\"primary\",\"timestamp\":\"1795311484033\",\
              \"level\":\"notice\",\"message\":\"hi \\\"x\\\"\\u0001\"}\n",
         );
+    }
+
+    #[test]
+    fn message_stays_on_one_line() {
+        for (format, end) in [
+            (LogFormat::Legacy, r"* a\r\nb\u{1b}\u{85}\u{2028}é"),
+            (LogFormat::Logfmt, r#"message="a  b\u{1b}\u{85}\u{2028}é""#),
+            (LogFormat::Json, r#""a\r\nb\u001b\u0085\u2028é"}"#),
+        ] {
+            let text =
+                line("a\r\nb\u{1b}\u{85}\u{2028}é").format(format, LogTimestampFormat::Legacy);
+            assert!(text.ends_with(&format!("{end}\n")), "{text}");
+        }
     }
 
     #[test]

@@ -1,4 +1,6 @@
-//! Reads text files in the forms in which editors and shells save them.
+//! Reads text files in the forms in which editors and shells save them, and keeps text on one line.
+
+use std::borrow::Cow;
 
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -43,6 +45,24 @@ pub fn normalize(content: &[u8]) -> Result<Vec<u8>, TextError> {
 pub fn normalize_to_string(content: &[u8]) -> std::io::Result<String> {
     let text = normalize(content).map_err(std::io::Error::other)?;
     String::from_utf8(text).map_err(std::io::Error::other)
+}
+
+/// Escapes the characters that could end a line or control a terminal, as in `\n` and `\u{1b}`.
+pub fn one_line(text: &str) -> Cow<'_, str> {
+    // Python and JavaScript also end a line at the two separators.
+    let is_special =
+        |it: char| it.is_control() && it != '\t' || matches!(it, '\u{2028}' | '\u{2029}');
+    if !text.contains(is_special) {
+        return text.into();
+    }
+    let mut line = String::with_capacity(text.len());
+    for character in text.chars() {
+        match is_special(character) {
+            true => line.extend(character.escape_default()),
+            false => line.push(character),
+        }
+    }
+    line.into()
 }
 
 fn from_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Result<Vec<u8>, TextError> {
