@@ -28,11 +28,18 @@ pub struct Budget {
     /// The operation has met a case for which Redis Stack 7.4 has another result. This depends only
     /// on the values and the arguments, not on the layout in memory.
     pub differs_from_redis: bool,
+    /// An invalid regular expression matches nothing instead of failing, as it does in Redis.
+    pub(crate) ignores_invalid_patterns: bool,
 }
 
 impl Budget {
     pub fn unlimited() -> Self {
         Self::with_steps(usize::MAX)
+    }
+
+    /// Returns the budget of a logged command, which must not fail where it once succeeded.
+    pub fn for_replay() -> Self {
+        Self { ignores_invalid_patterns: true, ..Self::unlimited() }
     }
 
     /// Returns a budget of exactly `steps` steps.
@@ -43,6 +50,7 @@ impl Budget {
             growth_bytes: usize::MAX,
             is_proportional: false,
             differs_from_redis: false,
+            ignores_invalid_patterns: false,
         }
     }
 
@@ -54,6 +62,7 @@ impl Budget {
             growth_bytes: BYTES_MAX,
             is_proportional: true,
             differs_from_redis: false,
+            ignores_invalid_patterns: false,
         }
     }
 

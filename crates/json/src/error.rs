@@ -19,6 +19,8 @@ pub enum Error {
     TooExpensive,
     #[error("the regular expression is too large")]
     PatternTooLarge,
+    #[error("the regular expression is invalid or not supported")]
+    InvalidPattern,
     #[error("result is not a number")]
     NotFinite,
 }

@@ -40,7 +40,7 @@ pub(super) fn run(
     offload_if_expensive(0, cx.can_offload)?;
     let mut budget = if cx.is_replay() {
         // The cost depends on the layout in memory, and a logged command must not fail.
-        Budget::unlimited()
+        Budget::for_replay()
     } else if cx.can_offload {
         Budget::with_steps(OFFLOAD_THRESHOLD)
     } else {

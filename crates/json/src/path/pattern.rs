@@ -89,7 +89,8 @@ impl Regex {
 }
 
 impl Patterns {
-    /// An invalid expression matches nothing, as RFC 9535 requires.
+    /// An invalid expression is an error. In RFC 9535 it matches nothing, so that its negation selects
+    /// everything.
     pub(super) fn is_match(
         &mut self,
         text: &[u8],
@@ -104,7 +105,11 @@ impl Patterns {
             self.0.push(Pattern { text: text.into(), mode, compiled });
         }
         let at = cached.unwrap_or(self.0.len() - 1);
-        self.0[at].compiled.as_mut().map_or(Ok(false), |regex| regex.is_match(subject, budget))
+        match &mut self.0[at].compiled {
+            Some(regex) => regex.is_match(subject, budget),
+            None if budget.ignores_invalid_patterns => Ok(false),
+            None => Err(Error::InvalidPattern),
+        }
     }
 }
 

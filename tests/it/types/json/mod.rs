@@ -4,7 +4,7 @@
 mod differential;
 
 use crate::support::commands::{assert_replies, call};
-use crate::support::{Client, Reply, Server, wait_until};
+use crate::support::{Client, Reply, Server, encode, wait_until};
 
 const TOO_EXPENSIVE: &str = "-ERR the path is too expensive to evaluate on this document";
 
@@ -62,6 +62,27 @@ fn only_commands_that_change_a_document_are_logged_and_abort_a_watcher() {
         server.take_oplog().pop().expect("a command").join(&b' '),
         b"JSON.NUMINCRBY k $.z 0.1"
     );
+}
+
+#[test]
+fn unsupported_regular_expression_fails_unless_it_is_replayed() {
+    let mut server = Server::start(&[]);
+    let (client, document) = (&mut server.client(), r#"["tmp","a","^(?!tmp)"]"#);
+    set(client, "k", document);
+    let paths = [r#"$[?!(@=~"^(?!tmp)")]"#, r#"$[?!match(@,"(a)\\1")]"#, r#"$[?!search(@,$[2])]"#];
+    for path in paths {
+        let error = "-ERR the regular expression is invalid or not supported";
+        assert_eq!(client.call(&["JSON.DEL", "k", path]).to_string(), error, "{path}");
+    }
+    assert_eq!(client.call(&["JSON.GET", "k"]), Reply::Bulk(document.into()));
+
+    // Redis, or an earlier version, has deleted every element.
+    let mut log = Vec::new();
+    encode(&mut log, &["JSON.SET", "k", "$", document]);
+    encode(&mut log, &["JSON.DEL", "k", paths[0]]);
+    std::fs::write(server.dir().join("appendonly.aof"), log).expect("the directory exists");
+    server.restart(&["--appendonly", "yes"]);
+    assert_replies(&mut server.client(), &[("JSON.GET k", r#""[]""#)]);
 }
 
 #[test]
