@@ -32,7 +32,7 @@ pub fn check_fast_path(
 ) -> Option<FastCommand> {
     let name = args.at(command.single_key(args.len())?);
     if !command.spec.arity.accepts(args.len())
-        || !client.is_unrestricted() && !is_permitted_on_key(client, command, name)
+        || !client.is_unrestricted() && !is_permitted_on_key(server, client, command, name)
     {
         return None;
     }
@@ -43,10 +43,11 @@ pub fn check_fast_path(
 }
 
 /// Returns `true` if a restricted user may certainly run the command on `key`. Commands that name
-/// databases, such as `MOVE`, need the full check.
+/// databases, such as `MOVE`, need the full check, and so does the stream of a change feed.
 #[inline(never)]
-fn is_permitted_on_key(client: &Client, command: &Command, key: &[u8]) -> bool {
+fn is_permitted_on_key(server: &Server, client: &Client, command: &Command, key: &[u8]) -> bool {
     command.spec.find_databases.is_none()
+        && !server.is_feed_stream(client.db, key)
         && client.user.as_ref().is_some_and(|it| it.allows_key_fast(command.id, client.db, key))
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use tsubame_acl::KeyFilter;
 use tsubame_base::glob;
 use tsubame_base::protocol::{Reply, RespVersion};
 use tsubame_base::shard::AtomicSlotSet;
@@ -29,6 +30,8 @@ const CHUNK_BYTES: usize = 512 * 1024;
 struct KeysRequest {
     /// `None` matches every key.
     pattern: Option<Box<[u8]>>,
+    db: u16,
+    filter: KeyFilter,
     /// Slots whose keys are hidden from clients.
     hidden_slots: AtomicSlotSet,
     /// The client's hard output limit. A larger reply disconnects the client, so further names are
@@ -52,7 +55,10 @@ struct KeysResult {
 impl KeyCollector for KeysRequest {
     fn collect(&self, name: &[u8], list: &mut KeyNames) {
         let is_hidden = self.hidden_slots.has_any() && self.hidden_slots.contains(key_slot(name));
-        if !is_hidden && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name)) {
+        if !is_hidden
+            && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name))
+            && self.filter.shows(self.db, name)
+        {
             list.count += 1;
             // A bulk string is the same in RESP2 and RESP3.
             Reply::new(&mut list.bytes, RespVersion::Resp2).bulk(name);
@@ -94,6 +100,8 @@ pub(super) fn start(Call { executor, client, args, .. }: &mut Call<'_>) {
     );
     let request = Arc::new(KeysRequest {
         pattern: Some(args.at(1)).filter(|pattern| *pattern != b"*").map(Box::from),
+        db: client.db,
+        filter: server.key_filter(client.user.as_deref(), args),
         hidden_slots,
         bytes_max: if hard_limit == 0 { usize::MAX } else { hard_limit as usize },
         bytes: AtomicUsize::new(0),

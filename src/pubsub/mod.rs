@@ -174,24 +174,18 @@ impl PubSub {
         self.map_of(kind).read().len()
     }
 
-    /// Returns the clients that match `is_affected` and have a subscription that `is_permitted`
-    /// rejects. The second argument of `is_permitted` is `true` for a pattern. A client can appear
+    /// Returns the clients that have a subscription that `is_permitted` rejects. A client can appear
     /// more than once.
     pub fn unauthorized_subscribers(
         &self,
-        is_affected: impl Fn(&ClientInfo) -> bool,
-        is_permitted: impl Fn(&[u8], bool) -> bool,
+        is_permitted: impl Fn(&ClientInfo, ChannelKind, &[u8]) -> bool,
     ) -> Vec<Arc<ClientInfo>> {
         let mut found = Vec::new();
-        if self.is_empty() {
-            return found;
-        }
         for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
-            let names = self.map_of(kind).read();
-            let forbidden =
-                names.iter().filter(|(name, _)| !is_permitted(name, kind == ChannelKind::Pattern));
-            let subscribers = forbidden.flat_map(|(_, subscribers)| subscribers);
-            found.extend(subscribers.filter(|info| is_affected(info)).cloned());
+            for (name, subscribers) in self.map_of(kind).read().iter() {
+                found
+                    .extend(subscribers.iter().filter(|it| !is_permitted(it, kind, name)).cloned());
+            }
         }
         found
     }

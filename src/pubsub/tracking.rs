@@ -3,7 +3,8 @@
 //!
 //! The keys that each client has read are recorded in the shards (`keyspace/changes/tracking.rs`).
 //! As with channels, messages are posted while the registry is locked. Once a client is removed,
-//! all its remaining messages are in its worker's mailbox.
+//! all its remaining messages are in its worker's mailbox. A message names only keys that the user of
+//! the tracking client may read.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use smallvec::SmallVec;
+use tsubame_acl::{Account, KeyFilter};
 use tsubame_base::protocol::Reply;
 use tsubame_base::sys::Buffer;
 use tsubame_storage::keyspace::{Invalidation, TrackingState};
@@ -38,6 +40,9 @@ pub enum TrackingMode {
 #[derive(Debug)]
 pub struct Tracker {
     pub info: Arc<ClientInfo>,
+    pub user: Option<Arc<Account>>,
+    /// The ID of the command that has enabled tracking.
+    pub command: usize,
     pub mode: TrackingMode,
     /// `NOLOOP`: the client gets no invalidations for its own writes.
     pub is_noloop: bool,
@@ -62,6 +67,16 @@ impl Tracker {
 
     pub fn is_broadcast(&self) -> bool {
         self.mode == TrackingMode::Broadcast
+    }
+
+    /// Returns the same settings for another user.
+    pub fn with_user(&self, user: Option<Arc<Account>>) -> Self {
+        let (info, redirect) = (self.info.clone(), self.redirect.clone());
+        Self { info, user, redirect, was_invalidated: true.into(), ..*self }
+    }
+
+    fn key_filter(&self) -> KeyFilter {
+        KeyFilter::new(self.user.as_deref(), self.command)
     }
 
     /// Returns the ID of the redirect target, or 0 if there is none.
@@ -164,6 +179,37 @@ fn add_invalidation<'t>(
     }
 }
 
+/// Adds an invalidation of `key` for clients that have read it. One that may not read it now has to
+/// invalidate its whole cache instead.
+fn add_for_readers<'t>(
+    batch: &mut PushBatch<'_>,
+    key: &[u8],
+    readers: impl Iterator<Item = &'t Arc<Tracker>>,
+) {
+    let mut restricted = Vec::new();
+    let shown = readers.filter(|tracker| {
+        let is_shown = tracker.key_filter().shows_name(key);
+        restricted.extend((!is_shown).then_some(*tracker));
+        is_shown
+    });
+    add_invalidation(batch, Some(&[key]), shown);
+    add_invalidation(batch, None, restricted.into_iter());
+}
+
+/// A key for the clients in broadcast mode.
+struct ChangedKey<'a> {
+    name: &'a [u8],
+    db: u16,
+    writer_id: u64,
+}
+
+/// Returns the names of sorted keys. A message does not tell the databases apart.
+fn distinct_names<'a: 'k, 'k>(keys: impl Iterator<Item = &'k ChangedKey<'a>>) -> Vec<&'a [u8]> {
+    let mut names = Vec::from_iter(keys.map(|key| key.name));
+    names.dedup();
+    names
+}
+
 type Clients = SmallVec<[Arc<ClientInfo>; 4]>;
 
 /// Adds a message for each element of `to`. The redirect target of several clients appears, and
@@ -253,51 +299,69 @@ impl Trackers {
         };
         let readers =
             stale.readers.iter().filter_map(|id| table.clients.get(id)).filter(should_notify);
-        add_invalidation(&mut batch, Some(&[&stale.key]), readers);
+        add_for_readers(&mut batch, &stale.key, readers);
         batch.post();
     }
 
     /// Sends an invalidation to one client, whatever its mode.
     pub fn invalidate_for_client(&self, id: u64, key: &[u8], mut batch: PushBatch<'_>) {
         let table = self.0.read();
-        add_invalidation(&mut batch, Some(&[key]), table.clients.get(&id).into_iter());
+        add_for_readers(&mut batch, key, table.clients.get(&id).into_iter());
         batch.post();
     }
 
-    /// Sends invalidations to the clients in broadcast mode. `changed` maps each changed key to the
-    /// ID of the client that wrote it last.
+    /// Sends invalidations to the clients in broadcast mode. `changed` maps each changed key and its
+    /// database to the ID of the client that wrote it last.
     pub fn broadcast_invalidations(
         &self,
-        changed: &BTreeMap<Box<[u8]>, u64>,
+        changed: &BTreeMap<(Box<[u8]>, u16), u64>,
         mut batch: PushBatch<'_>,
     ) {
         let table = self.0.read();
-        let mut by_prefix = BTreeMap::<&[u8], (&[u64], Vec<(&[u8], u64)>)>::new();
-        for (key, writer_id) in changed {
-            for (len, same_length) in table.prefixes.range(..=key.len()) {
-                if let Some((prefix, subscribers)) = same_length.get_key_value(&key[..*len]) {
+        let mut by_prefix = BTreeMap::<&[u8], (&[u64], Vec<ChangedKey<'_>>)>::new();
+        for ((name, db), writer_id) in changed {
+            for (len, same_length) in table.prefixes.range(..=name.len()) {
+                if let Some((prefix, subscribers)) = same_length.get_key_value(&name[..*len]) {
                     let (_, keys) = by_prefix.entry(prefix).or_insert((subscribers, Vec::new()));
-                    keys.push((key, *writer_id));
+                    keys.push(ChangedKey { name, db: *db, writer_id: *writer_id });
                 }
             }
         }
         for (subscribers, keys) in by_prefix.into_values() {
-            let trackers = subscribers.iter().filter_map(|id| table.clients.get(id));
-            let is_loop = |tracker: &Tracker| {
-                tracker.is_noloop && keys.iter().any(|(_, writer_id)| *writer_id == tracker.info.id)
-            };
-            let names: Vec<&[u8]> = keys.iter().map(|(key, _)| *key).collect();
-            let others = trackers.clone().filter(|tracker| !is_loop(tracker));
-            add_invalidation(&mut batch, Some(&names), others);
-            for tracker in trackers.filter(|tracker| is_loop(tracker)) {
-                let changed_by_others =
-                    keys.iter().filter(|(_, writer_id)| *writer_id != tracker.info.id);
-                let names: Vec<&[u8]> = changed_by_others.map(|(key, _)| *key).collect();
-                if !names.is_empty() {
-                    add_invalidation(&mut batch, Some(&names), std::iter::once(tracker));
+            // The clients that get all names share one message.
+            let mut others = Vec::new();
+            let gets_all = |tracker: &&Arc<Tracker>| {
+                let filter = tracker.key_filter();
+                if !tracker.is_noloop && filter.shows_all() {
+                    return true;
                 }
+                let gets = |key: &&ChangedKey<'_>| {
+                    let is_loop = tracker.is_noloop && key.writer_id == tracker.info.id;
+                    !is_loop && filter.shows(key.db, key.name)
+                };
+                let count = keys.iter().filter(gets).count();
+                if (1..keys.len()).contains(&count) {
+                    others.push((Arc::clone(tracker), distinct_names(keys.iter().filter(gets))));
+                }
+                count == keys.len()
+            };
+            let trackers = subscribers.iter().filter_map(|id| table.clients.get(id));
+            let names = distinct_names(keys.iter());
+            add_invalidation(&mut batch, Some(&names), trackers.filter(gets_all));
+            for (tracker, names) in &others {
+                add_invalidation(&mut batch, Some(names), std::iter::once(tracker));
             }
         }
+        batch.post();
+    }
+
+    /// Tells a client in broadcast mode to invalidate its whole cache if its user may not read all
+    /// keys. It may have cached keys of which it no longer hears.
+    pub fn invalidate_if_restricted(&self, id: u64, mut batch: PushBatch<'_>) {
+        let table = self.0.read();
+        let tracker = table.clients.get(&id);
+        let tracker = tracker.filter(|it| it.is_broadcast() && !it.key_filter().shows_all());
+        add_invalidation(&mut batch, None, tracker.into_iter());
         batch.post();
     }
 

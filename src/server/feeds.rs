@@ -36,6 +36,13 @@ impl Server {
             )
     }
 
+    /// Returns `true` if a key is the stream of a feed, here or on the primary.
+    #[inline]
+    pub fn is_feed_stream(&self, db: u16, key: &[u8]) -> bool {
+        self.config.change_feed.has_stream(db, key)
+            || self.engine.store.outboxes.is_missing(db, key)
+    }
+
     /// Notes that this server has taken over data from a file or from a primary. A feed that their
     /// log does not declare has missed changes.
     pub fn interrupt_undeclared_feeds(&self) {

@@ -34,7 +34,7 @@ impl Server {
                     if let Some(writer_id) = stale.writer_id
                         && self.engine.store.tracking.has_bcast_clients()
                     {
-                        changed.insert(stale.key, writer_id);
+                        changed.insert((stale.key, stale.db), writer_id);
                     }
                 }
                 Event::StaleReply { key, reader } => {

@@ -102,7 +102,7 @@ class BrowsingTests:
             expect(page.locator(".value h2")).to_have_text("user:1:mail")
             expect(tree_row(page, "1:")).to_contain_text("1:2 keys")
 
-            redis("ACL", "SETUSER", "default", "resetkeys", "~user:*")
+            redis("ACL", "SETUSER", "default", "resetkeys", "~user:*", "(+scan ~*)")
             page.get_by_role("button", name="Scan again").click()
             expect(page.get_by_role("alert")).to_contain_text("of 132 keys is unknown: NOPERM")
             expect(tree_row(page, "[log]:")).to_have_text("[log]:130 keys≥ 0 B")

@@ -236,7 +236,7 @@ class ClusterTests:
             # The second primary does not know the user, and the third allows it only to read.
             rules = ["on", ">pass", "~*:7", "+@read", "+@connection", "+@transaction", "+info", "+cluster|nodes", "+cluster|info"]
             for redis in [nodes[0], *nodes[2:]]:
-                redis("ACL", "SETUSER", "shop", *rules)
+                redis("ACL", "SETUSER", "shop", *rules, "(+scan ~*)")
             nodes[0]("ACL", "SETUSER", "shop", "+@write")
             nodes[0]("CONFIG", "SET", "requirepass", "secret")
             with self.page(address, "cluster", expected="Failed to load resource", http_credentials=login) as page:

@@ -42,7 +42,7 @@ impl Catalog {
     }
 
     /// Looks up a command or subcommand by its lowercase name.
-    pub(super) fn find(&self, name: &[u8]) -> Option<usize> {
+    pub fn find(&self, name: &[u8]) -> Option<usize> {
         self.ids.get(name).copied()
     }
 

@@ -11,6 +11,8 @@ pub(super) struct CommandPermissions {
     allowed: [u64; WORDS],
     /// Whether the rules start from `+@all` rather than `-@all`.
     starts_with_all: bool,
+    /// Whether any command of `@read` is allowed.
+    allows_reads: bool,
     /// The lowercase rules with their signs. Applying them in order reproduces the permissions.
     rules: Vec<Vec<u8>>,
     /// Pairs of a command ID and a lowercase first argument with which that command is allowed.
@@ -22,17 +24,27 @@ impl CommandPermissions {
         Self {
             allowed: [0; WORDS],
             starts_with_all: false,
+            allows_reads: false,
             rules: Vec::new(),
             first_args: Vec::new(),
         }
     }
 
     pub(super) fn all() -> Self {
-        Self { allowed: [u64::MAX; WORDS], starts_with_all: true, ..Self::none() }
+        Self {
+            allowed: [u64::MAX; WORDS],
+            starts_with_all: true,
+            allows_reads: true,
+            ..Self::none()
+        }
     }
 
     pub(super) fn allows_all(&self) -> bool {
         self.allowed == [u64::MAX; WORDS]
+    }
+
+    pub(super) fn allows_reads(&self) -> bool {
+        self.allows_reads
     }
 
     #[inline]
@@ -69,6 +81,8 @@ impl CommandPermissions {
             return Err(RuleError::UnknownCommand);
         }
         self.record_rule(allow, &name);
+        let read = catalog.category(b"read").unwrap_or(0);
+        self.allows_reads = catalog.ids_in(read).any(|id| self.allows(id));
         Ok(())
     }
 

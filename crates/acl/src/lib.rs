@@ -13,6 +13,7 @@ mod account;
 mod catalog;
 mod command_permissions;
 mod file;
+mod key_filter;
 mod log;
 mod permissions;
 pub mod role;
@@ -26,10 +27,9 @@ pub use access::{AccessRequest, ChannelAccess, DatabaseAccess, Denial, DenialRea
 pub use account::Account;
 pub use catalog::{Catalog, CatalogEntry};
 pub use file::{AclFileError, read_file, write_file};
+pub use key_filter::KeyFilter;
 pub use log::{AclLog, AclLogEntry, DenialContext, DenialEvent, DenialKind};
 pub use permissions::Permissions;
 pub use rule::{RuleContext, RuleError, UserDeclaration};
 pub use user::{Credential, User};
-pub use users::{
-    ChannelRevocation, DEFAULT_USER, ReloadOutcome, SetUserError, Users, declared_users,
-};
+pub use users::{DEFAULT_USER, ReloadOutcome, Revocation, SetUserError, Users, declared_users};

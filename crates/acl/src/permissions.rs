@@ -47,6 +47,15 @@ impl KeyPattern {
         !may_be_literal && self.allows(&KeyAccess { name, ..*prefix })
     }
 
+    /// Returns `true` if every key that matches the glob `pattern` is certain to be readable.
+    fn allows_reading_matches(&self, pattern: &[u8]) -> bool {
+        let end = pattern.iter().position(|byte| b"*?[\\".contains(byte));
+        let name = &pattern[..end.unwrap_or(pattern.len())];
+        let start = KeyAccess { arg_index: 0, name, reads: true, writes: false };
+        self.reads && self.pattern == pattern
+            || if end.is_some() { self.allows_prefix(&start) } else { self.allows(&start) }
+    }
+
     fn describe(&self) -> Vec<u8> {
         let prefix: &[u8] = match (self.reads, self.writes) {
             (true, false) => b"%R~",
@@ -198,12 +207,29 @@ impl Permissions {
         self.keys.allows_all || self.keys.list.iter().any(|pattern| pattern.allows_prefix(prefix))
     }
 
+    /// Returns `true` if every key that matches the glob `pattern` may be read.
+    pub(super) fn allows_reading_matches(&self, pattern: &[u8]) -> bool {
+        self.keys.allows_all || self.keys.list.iter().any(|it| it.allows_reading_matches(pattern))
+    }
+
+    /// Returns `true` if the key patterns apply to the names that `command` shows. Those of a
+    /// selector that allows neither this command nor any read do not.
+    pub(super) fn applies_to_names(&self, command: usize) -> bool {
+        self.commands.allows_reads() || self.commands.allows(command)
+    }
+
+    /// Returns `true` if the key patterns allow reading the key.
+    pub(super) fn can_read_key(&self, name: &[u8]) -> bool {
+        let key = KeyAccess { arg_index: 0, name, reads: true, writes: false };
+        self.keys.allows_all || self.keys.list.iter().any(|pattern| pattern.allows(&key))
+    }
+
     /// Returns the databases that it allows, or `None` for all.
     pub(super) fn databases(&self) -> Option<&BTreeSet<u32>> {
         self.databases.as_ref()
     }
 
-    fn allows_database(&self, number: u16) -> bool {
+    pub(super) fn allows_database(&self, number: u16) -> bool {
         self.databases.as_ref().is_none_or(|allowed| allowed.contains(&u32::from(number)))
     }
 
@@ -231,14 +257,6 @@ impl Permissions {
     /// Returns `true` if every possible key can be read.
     pub(super) fn can_read_all_keys(&self) -> bool {
         self.keys.allows_all || self.keys.list.iter().any(|keys| keys.reads && keys.pattern == b"*")
-    }
-
-    pub(super) fn has_all_channels(&self) -> bool {
-        self.channels.allows_all
-    }
-
-    pub(super) fn channel_patterns(&self) -> &[Vec<u8>] {
-        &self.channels.list
     }
 
     // Formatting

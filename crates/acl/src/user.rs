@@ -1,7 +1,7 @@
 //! An ACL user: credentials and permissions.
 
 use std::borrow::Borrow;
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
@@ -346,21 +346,23 @@ impl User {
         })
     }
 
+    /// Returns `true` if one selector allows both the request and reading every key that matches one
+    /// of the glob `patterns`, as a change feed requires.
+    pub fn allows_with_patterns(&self, request: &AccessRequest<'_>, patterns: &[&[u8]]) -> bool {
+        self.selectors.iter().any(|selector| {
+            patterns.iter().all(|it| selector.allows_reading_matches(it))
+                && selector.check(request).is_ok()
+        })
+    }
+
     /// Returns `true` if the user may subscribe to the channel or pattern.
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.allows_channel(channel, is_pattern))
     }
 
-    /// Returns `true` if every channel pattern of `previous` is still allowed. Patterns are
-    /// compared literally.
-    pub(super) fn keeps_channels_of(&self, previous: &User) -> bool {
-        let patterns: HashSet<_> =
-            self.selectors.iter().flat_map(Permissions::channel_patterns).collect();
-        let has = |pattern| patterns.contains(pattern);
-        self.selectors.iter().any(Permissions::has_all_channels)
-            || previous.selectors.iter().all(|before| {
-                !before.has_all_channels() && before.channel_patterns().iter().all(has)
-            })
+    /// Returns all selectors, including those of roles.
+    pub(super) fn permissions(&self) -> &[Permissions] {
+        &self.selectors
     }
 
     // Formatting

@@ -35,17 +35,17 @@ pub enum SetUserError {
     RoleInUse(String),
 }
 
-/// A user that may have lost channel permissions. The subscriptions of its clients must be checked
-/// again.
+/// A user that a change has left disabled, or that may have lost permissions. Its clients must be
+/// checked again.
 #[derive(Debug, Clone)]
-pub struct ChannelRevocation {
+pub struct Revocation {
     pub user: Arc<User>,
 }
 
 /// The effects of ACL LOAD on connected clients.
 #[derive(Debug, Default)]
 pub struct ReloadOutcome {
-    pub revocations: Vec<ChannelRevocation>,
+    pub revocations: Vec<Revocation>,
     /// The names of the deleted users.
     pub deleted_users: Vec<Vec<u8>>,
 }
@@ -162,7 +162,7 @@ impl Users {
         name: &[u8],
         rules: &[&[u8]],
         context: RuleContext<'_>,
-    ) -> Result<Option<ChannelRevocation>, SetUserError> {
+    ) -> Result<Option<Revocation>, SetUserError> {
         // Hold the lock across the read and the write, so that concurrent changes are not lost.
         let mut accounts = self.accounts.write();
         let revocation = apply_rules(&mut accounts, name, rules, context)?;
@@ -176,7 +176,7 @@ impl Users {
         name: &[u8],
         rules: &[&[u8]],
         context: RuleContext<'_>,
-    ) -> Result<Vec<ChannelRevocation>, SetUserError> {
+    ) -> Result<Vec<Revocation>, SetUserError> {
         role::check_name(name)?;
         let mut accounts = self.accounts.write();
         apply_rules(&mut accounts, &role::stored_name(name), rules, context)?;
@@ -279,7 +279,7 @@ fn apply_rules(
     stored_name: &[u8],
     rules: &[&[u8]],
     context: RuleContext<'_>,
-) -> Result<Option<ChannelRevocation>, SetUserError> {
+) -> Result<Option<Revocation>, SetUserError> {
     let rules = merge_selector_args(rules)
         .map_err(|at| SetUserError::UnmatchedParenthesis(escape_arg(rules[at])))?;
     let account = accounts.get(stored_name);
@@ -304,10 +304,11 @@ fn next_version<'a>(users: &'a [User], old: &User) -> Option<&'a User> {
     (old.name == DEFAULT_USER.as_bytes() || !new.replaces(old)).then_some(new)
 }
 
-fn update_account(account: &Account, user: User) -> Option<ChannelRevocation> {
+fn update_account(account: &Account, user: User) -> Option<Revocation> {
     let previous = account.replace_user(user);
     let user = account.user().clone();
-    (!user.keeps_channels_of(&previous)).then_some(ChannelRevocation { user })
+    let loses_nothing = user.is_unrestricted() || user.permissions() == previous.permissions();
+    (!user.is_enabled() || !loses_nothing).then_some(Revocation { user })
 }
 
 #[cfg(test)]
@@ -374,13 +375,13 @@ mod tests {
         let set = |rules: &str| {
             users.set_user(b"bob", &split_rules(rules), rule_context()).expect("valid rules")
         };
-        assert!(set("-@all +get db=1").is_none());
+        assert!(set("-@all +get db=1").is_some());
         assert!(
             !bob.is_unrestricted()
                 && !bob.allows_key_fast(0, 0, b"k")
                 && bob.allows_key_fast(0, 1, b"k")
         );
-        assert!(set("resetkeys ~app:* %R~read:*").is_none());
+        assert!(set("resetkeys ~app:* %R~read:*").is_some());
         assert!(
             bob.allows_key_fast(0, 1, b"app:1")
                 && !bob.allows_key_fast(0, 1, b"k")
@@ -389,7 +390,8 @@ mod tests {
         // The fast check requires both read and write access.
         assert!(!bob.allows_key_fast(0, 1, b"read:1"));
         assert!(set("resetchannels &a").is_some());
-        assert!(set("&b").is_none());
+        assert!(set("resetpass >new").is_none() && set("off on").is_none());
+        assert!(set("off").is_some());
         assert!(users.delete(b"bob") && !users.delete(b"bob") && !users.delete(b"default"));
         assert!(bob.is_deleted() && !bob.is_unrestricted() && !bob.allows_key_fast(0, 1, b"app:1"));
         // Recreating the user does not revive the old account.

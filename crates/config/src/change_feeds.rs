@@ -155,6 +155,12 @@ impl ChangeFeed {
         self.db == db && (self.patterns.is_empty() || self.patterns.iter().any(matches))
     }
 
+    /// Returns the glob patterns of the keys that the feed covers.
+    pub fn patterns(&self) -> Vec<&[u8]> {
+        let all = self.patterns.is_empty().then_some("*");
+        self.patterns.iter().map(String::as_str).chain(all).map(str::as_bytes).collect()
+    }
+
     /// Returns `true` if the feed reports an event.
     #[inline]
     pub fn selects(&self, event: KeyEvent) -> bool {

@@ -1,5 +1,6 @@
 //! CLUSTER subcommands that operate on the keys of a slot.
 
+use tsubame_acl::Account;
 use tsubame_base::protocol::{Args, parse_i64};
 use tsubame_base::shard::ShardSet;
 use tsubame_cluster::SLOTS;
@@ -11,7 +12,7 @@ use tsubame_types::table::Table;
 use super::{cluster, keys_in_slot, slot_arg, slot_len};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
-    When, int_arg,
+    When, int_arg, may_call,
 };
 use crate::server::Server;
 use crate::server::feed_groups::keep_groups;
@@ -139,16 +140,22 @@ fn get_keys_in_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("Invalid slot or number of keys"));
     };
     let shard = cx.server.engine.store.shards.of_slot(slot);
+    let (filter, mut has_hidden) = (cx.server.key_filter(cx.user.as_deref(), args), false);
     let keys: Vec<Vec<u8>> = cx.with_shard(shard, |ks| {
         let table = ks.shard(shard).db(ks.db).slot_table(slot);
         let table = table.filter(|_| !ks.store.pending_deletion.contains(slot));
-        table
-            .into_iter()
-            .flat_map(Table::iter)
-            .take(max_keys)
-            .map(|entry| entry.key().to_vec())
-            .collect()
+        let shown = table.into_iter().flat_map(Table::iter).filter(|entry| {
+            let is_shown = filter.shows(ks.db, entry.key_bytes());
+            has_hidden |= !is_shown;
+            is_shown
+        });
+        shown.take(max_keys).map(|entry| entry.key().to_vec()).collect()
     })?;
+    // A tool that takes the slot for empty assigns it to another node, which deletes its keys.
+    let may_move_slot = |account: &Account| may_call(&account.user(), "cluster|setslot");
+    if keys.is_empty() && has_hidden && cx.user.as_deref().is_some_and(may_move_slot) {
+        return Err(CommandError::NoPerm("No permissions to read the keys of the slot".into()));
+    }
     cx.reply.array(keys.len());
     keys.iter().for_each(|key| cx.reply.bulk(key));
     Ok(())

@@ -456,7 +456,7 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Err(CommandError::err(message))
     })?;
     cx.client.slot_import = Some(Arc::new(job));
-    cx.client.set_flag(ClientFlags::REPLICA, true);
+    cx.client.set_flag(ClientFlags::REPLICA | ClientFlags::SLOT_IMPORT, true);
     Ok(())
 }
 

@@ -153,12 +153,13 @@ fn clusterscan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         matches!((only_slot, match_slot), (Some(one), Some(other)) if one != other);
     let only_slot = only_slot.or(match_slot);
     let current_slot = start.map_or(0, |scan_cursor| scan_cursor.slot);
+    let mut keys = ScanPage::new(cx, args);
     if is_contradictory || only_slot.is_some_and(|slot| slot < current_slot) {
-        return reply_with_keys(cx, None, &ScanPage::default());
+        return reply_with_keys(cx, None, &keys);
     }
     let first = only_slot.unwrap_or(current_slot);
     let Some(scan_cursor) = start.filter(|scan_cursor| scan_cursor.slot == first) else {
-        return reply_with_keys(cx, Some(ScanCursor::start_of(first)), &ScanPage::default());
+        return reply_with_keys(cx, Some(ScanCursor::start_of(first)), &keys);
     };
     // The exclusive end of the slots to scan.
     let end = match only_slot {
@@ -171,7 +172,6 @@ fn clusterscan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
                 .max(first + 1)
         }
     };
-    let mut keys = ScanPage::default();
     let (slot, position) = scan_tables(
         cx,
         usize::from(first)..usize::from(end),

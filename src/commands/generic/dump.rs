@@ -20,6 +20,7 @@ use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 use tsubame_types::stream::UNOWNED;
 
 use crate::commands::cost::{self, copy_steps, offload_if_expensive};
+use crate::commands::time_series::check_links_are_shown;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Outcome, PendingReply, Run, WaitReason, int_arg,
@@ -149,6 +150,7 @@ const RESTORE_HISTORY: &[(&str, &str)] = &[
 ];
 
 fn dump(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    check_links_are_shown(cx, args)?;
     let (key, loader) = (cx.ks.key(args.at(1)), &mut cx.node_loader());
     match cx.ks.read_entry(&key) {
         None => cx.reply.null(),
@@ -196,6 +198,7 @@ fn dump_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn start_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     cx.client.dump = None;
+    check_links_are_shown(cx, args)?;
     let Some(found) = cx.ks.read_entry(&cx.ks.key(args.at(1))) else {
         cx.reply.null();
         return Ok(());

@@ -3,6 +3,8 @@
 use std::ops::Range;
 
 use rand::Rng;
+use rand::seq::IteratorRandom;
+use tsubame_acl::KeyFilter;
 use tsubame_base::Identity;
 use tsubame_base::glob;
 use tsubame_base::protocol::{Args, Reply, RespVersion, escape_arg};
@@ -87,6 +89,10 @@ const _: () = assert!((SLOTS as u64) << POSITION_BITS <= 10u64.pow(14));
 /// The number of expired keys after which RANDOMKEY stops sampling, when it may not delete them.
 const EXPIRED_TRIES_MAX: u32 = 100;
 
+/// For a user who may not read all keys, RANDOMKEY samples this many keys to find one that it may
+/// show. It then examines up to [`COUNT_MAX`] keys in order.
+const HIDDEN_TRIES_MAX: u32 = 1000;
+
 /// The options of SCAN. Those of HSCAN, SSCAN and ZSCAN are in `commands::scan_args`.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::commands) struct ScanOptions<'a> {
@@ -98,13 +104,19 @@ pub(in crate::commands) struct ScanOptions<'a> {
 }
 
 /// The names that one call has found, as bulk strings.
-#[derive(Default)]
 pub(in crate::commands) struct ScanPage {
+    filter: KeyFilter,
     count: usize,
     encoded: Vec<u8>,
 }
 
 impl ScanPage {
+    /// Returns an empty page for the client of the call `args`.
+    pub(in crate::commands) fn new(cx: &ManualCx<'_>, args: &Args<'_>) -> Self {
+        let filter = cx.server.key_filter(cx.user.as_deref(), args);
+        Self { filter, count: 0, encoded: Vec::new() }
+    }
+
     pub(in crate::commands) fn write_reply(&self, cursor: &str, reply: &mut Reply<'_>) {
         reply.array(2);
         reply.bulk_str(cursor);
@@ -112,7 +124,10 @@ impl ScanPage {
         reply.raw(&self.encoded);
     }
 
-    fn push(&mut self, name: &[u8]) {
+    fn push(&mut self, db: u16, name: &[u8]) {
+        if !self.filter.shows(db, name) {
+            return;
+        }
         if self.count == 0 {
             self.encoded.reserve(PAGE_BYTES);
         }
@@ -174,7 +189,7 @@ fn parse_type_name(identity: Identity, name: &[u8]) -> Result<&'static str, Comm
 fn scan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let cursor = scan_args::parse_cursor(args.at(1))?;
     let options = ScanOptions::parse(cx.server.config.identity(), args, 2)?;
-    scan_from(cx, cursor, &options)
+    scan_from(cx, args, cursor, &options)
 }
 
 /// Implements `BLESS SCAN cursor flag [COUNT count]`, whose flag has been checked.
@@ -185,10 +200,20 @@ pub(super) fn scan_blessed(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandRes
         6 if args.is(4, "count") => ScanOptions::parse(cx.server.config.identity(), args, 4)?.count,
         _ => return Err(CommandError::Syntax),
     };
-    scan_from(cx, cursor, &ScanOptions { pattern: None, count, kind: None, only_blessed: true })
+    scan_from(
+        cx,
+        args,
+        cursor,
+        &ScanOptions { pattern: None, count, kind: None, only_blessed: true },
+    )
 }
 
-fn scan_from(cx: &mut ManualCx<'_>, cursor: u64, options: &ScanOptions<'_>) -> CommandResult {
+fn scan_from(
+    cx: &mut ManualCx<'_>,
+    args: &Args<'_>,
+    cursor: u64,
+    options: &ScanOptions<'_>,
+) -> CommandResult {
     let store = &cx.server.engine.store;
     // All keys that match a pattern with a literal hash tag are in one slot.
     let only_slot = options.pattern.and_then(pattern_slot).filter(|_| store.is_per_slot());
@@ -204,7 +229,7 @@ fn scan_from(cx: &mut ManualCx<'_>, cursor: u64, options: &ScanOptions<'_>) -> C
         Some(slot) => slot + 1,
         None => tables,
     };
-    let mut found = ScanPage::default();
+    let mut found = ScanPage::new(cx, args);
     (table, position) = scan_tables(cx, table..end, position, options, &mut found)?;
     let is_done = table >= end;
     let cursor = if is_done { 0 } else { (table as u64) << POSITION_BITS | position };
@@ -321,7 +346,7 @@ fn scan_table(
                 && (!options.only_blessed || entry.is_blessed())
             {
                 match entry.expires_at_ms().is_none_or(|at| at > expiry_cutoff_ms) {
-                    true => found.push(entry.key_bytes()),
+                    true => found.push(ks.db, entry.key_bytes()),
                     false => expired.push(entry.key_bytes().to_vec()),
                 }
             }
@@ -354,6 +379,7 @@ fn keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     offload_if_expensive(len, cx.can_offload)?;
     let (len_max, cutoff_ms) = (cx.reply_len_max(), cx.ks.expiry_cutoff_ms());
     let matches_all = pattern == b"*";
+    let filter = cx.server.key_filter(cx.client.user.as_deref(), args);
     let mark = cx.reply.defer_len();
     let mut count = 0;
     for shard in shards.iter() {
@@ -366,6 +392,7 @@ fn keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 if (matches_all || glob::matches(pattern, entry.key_bytes()))
                     && entry.expires_at_ms().is_none_or(|at| at > cutoff_ms)
                     && cx.reply.len() <= len_max
+                    && filter.shows(cx.ks.db, entry.key_bytes())
                 {
                     cx.reply.bulk(entry.key_bytes());
                     count += 1;
@@ -380,14 +407,37 @@ fn keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn randomkey(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
-    let name = cx.with_key_names(random_live_key)?;
+fn randomkey(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let filter = cx.server.key_filter(cx.user.as_deref(), args);
+    let name = cx.with_key_names(|ks| random_shown_key(ks, &filter))?;
     let reply = &mut cx.reply;
     match name {
         Some(name) => reply.bulk(&name),
         None => reply.null(),
     }
     Ok(())
+}
+
+/// Returns a random key that `filter` shows. The effort is bounded, because all other clients wait,
+/// so the few such keys of a large database can be missed.
+fn random_shown_key(ks: &mut Keyspace<'_>, filter: &KeyFilter) -> Option<Vec<u8>> {
+    if filter.shows_all() {
+        return random_live_key(ks);
+    }
+    let mut rng = rand::rng();
+    for _ in 0..HIDDEN_TRIES_MAX {
+        let (name, is_live) = random_key(ks, &mut rng)?;
+        if is_live && filter.shows(ks.db, &name) {
+            return Some(name);
+        }
+    }
+    let cutoff_ms = ks.expiry_cutoff_ms();
+    let entries = all_visible_tables(ks).flat_map(|table| table.iter()).take(COUNT_MAX);
+    let shown = entries.filter(|entry| {
+        filter.shows(ks.db, entry.key_bytes())
+            && entry.expires_at_ms().is_none_or(|at| at > cutoff_ms)
+    });
+    shown.choose(&mut rng).map(|entry| entry.key_bytes().to_vec())
 }
 
 /// Returns a uniformly random key that has not expired, and removes the expired keys that it

@@ -206,7 +206,15 @@ fn reply_with_channels(cx: &mut Cx<'_>, args: &Args<'_>, kind: ChannelKind) -> C
     if args.len() > 3 {
         return Err(CommandError::subcommand_syntax(args));
     }
-    let channels = cx.server.messaging.pubsub.names(kind, args.get(2));
+    let mut channels = cx.server.messaging.pubsub.names(kind, args.get(2));
+    if !cx.client.is_unrestricted() {
+        // The channel of a keyspace event can contain the name of a key.
+        let user = cx.client.user.as_ref().map(|account| account.user());
+        channels.retain(|name| {
+            !name.starts_with(b"__keyspace@") && !name.starts_with(b"__subkeyspace")
+                || user.as_ref().is_some_and(|user| user.allows_channel(name, false))
+        });
+    }
     cx.reply.array(channels.len());
     for name in channels {
         cx.reply.bulk(&name);

@@ -5,7 +5,7 @@ use tsubame_storage::keyspace::key_slot;
 
 use crate::commands::{
     Arg, Arity, Channels, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags,
-    KeySpec, Run, When,
+    KeySpec, Run, When, may_subscribe,
 };
 use crate::pubsub::ChannelKind;
 use crate::server::{Client, Server, Subscriptions};
@@ -180,7 +180,7 @@ fn add_subscriptions(
 fn recheck_channel_permissions(client: &mut Client, args: &Args<'_>, kind: ChannelKind) {
     let Some(account) = &client.user else { return };
     let user = account.user();
-    if !args.from(1).iter().all(|name| user.allows_channel(name, kind == ChannelKind::Pattern)) {
+    if !args.from(1).iter().all(|name| may_subscribe(&user, kind, name)) {
         client.set_flag(ClientFlags::CLOSE_ASAP, true);
     }
 }

@@ -234,7 +234,7 @@ fn write_function(reply: &mut Reply<'_>, function: &Function) {
     function.flags.names().for_each(|name| reply.simple(name));
 }
 
-fn stats(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
+fn stats(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let scripting = &cx.server.scripting;
     let running = scripting.slow_functions.iter().find_map(|slot| slot.lock().clone());
     if running.is_none()
@@ -243,6 +243,8 @@ fn stats(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     {
         return Err(CommandError::busy(&cx.server.config, false));
     }
+    // The arguments after the name of the function are the keys and values of any user.
+    let shows_all = cx.server.key_filter(cx.client.user.as_deref(), args).shows_all();
     let reply = &mut cx.reply;
     reply.map(2);
     reply.bulk_str("running_script");
@@ -253,8 +255,9 @@ fn stats(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
             reply.bulk_str("name");
             reply.bulk_str(&function.name);
             reply.bulk_str("command");
-            reply.array(function.command.len());
-            function.command.iter().for_each(|arg| reply.bulk(arg));
+            let command = function.command.iter().take(if shows_all { usize::MAX } else { 2 });
+            reply.array(command.len());
+            command.for_each(|arg| reply.bulk(arg));
             reply.bulk_str("duration_ms");
             reply.int(Instant::now().duration_since(function.started_at).as_millis() as i64);
         }

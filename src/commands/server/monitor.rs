@@ -26,6 +26,9 @@ fn monitor(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     if !cx.client.flags.intersects(ClientFlags::MONITOR) {
         cx.client.set_flag(ClientFlags::MONITOR, true);
         cx.server.messaging.monitors.add(&cx.client.info);
+        if cx.client.has_forbidden_stream() {
+            cx.client.set_flag(ClientFlags::CLOSE_ASAP, true);
+        }
     }
     cx.reply.ok();
     Ok(())

@@ -416,7 +416,11 @@ fn psync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             cx.client.info.addr
         );
     }
-    cx.client.sync_request = Some(Box::new(request));
     cx.client.set_flag(ClientFlags::REPLICA, true);
+    if cx.client.has_forbidden_stream() {
+        cx.client.set_flag(ClientFlags::REPLICA, false);
+        return Err(CommandError::NoPerm("The permission has been revoked".to_owned()));
+    }
+    cx.client.sync_request = Some(Box::new(request));
     Ok(())
 }

@@ -25,7 +25,10 @@ fn info(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let (key, is_debug) = (cx.ks.key(args.at(1)), args.is(2, "debug"));
     existing(cx.ks.read_entry(&key))?;
-    let links = links::lock_all(cx, &key)?;
+    let mut links = links::lock_all(cx, &key)?;
+    let filter = cx.server.key_filter(cx.client.user.as_deref(), args);
+    links.source.take_if(|source| !filter.shows(cx.ks.db, source));
+    links.rules.retain(|rule| filter.shows(cx.ks.db, &rule.destination));
     let series = existing(cx.ks.peek_shared(&key))?;
     series.load_for_retention(&mut cx.node_loader())?;
     let (settings, reply) = (series.settings(), &mut cx.reply);

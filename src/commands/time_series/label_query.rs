@@ -278,8 +278,8 @@ impl Search {
     }
 
     /// Fails unless the user may run the query's command on every matching key. The dispatcher has
-    /// not checked the command that `TS.SHARDQUERY` names. Like `KEYS`, `TS.QUERYINDEX` reveals the
-    /// names of all keys. `TS.QUERYLABELS` omits the series that its client may not read.
+    /// not checked the command that `TS.SHARDQUERY` names. `TS.QUERYINDEX` and `TS.QUERYLABELS` omit
+    /// the series that their client may not read instead.
     fn check_permissions(
         &self,
         server: &Server,
@@ -288,7 +288,11 @@ impl Search {
     ) -> CommandResult {
         let Call { spec, kind, is_for_node } = self.call;
         let is_unrestricted = self.user.as_ref().is_some_and(|account| account.is_unrestricted());
-        if !is_for_node && (is_unrestricted || kind == Kind::QueryIndex) {
+        if !is_for_node && is_unrestricted {
+            return Ok(());
+        } else if !is_for_node && kind == Kind::QueryIndex {
+            let filter = server.key_filter(self.user.as_deref(), args);
+            rows.retain(|row| filter.shows(self.db, &row.key));
             return Ok(());
         }
         let command = CommandTable::get().top_level().find(|it| it.spec.name == spec.name);

@@ -23,7 +23,7 @@ mod reply;
 mod rules;
 mod shards;
 
-pub(super) use links::RenamedLinks;
+pub(super) use links::{RenamedLinks, check_links_are_shown};
 use tsubame_storage::keyspace::{Key, KeyRef, Keyspace};
 use tsubame_timeseries::Series;
 pub use tsubame_timeseries::TYPE;

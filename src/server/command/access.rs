@@ -5,7 +5,8 @@ use std::sync::LazyLock;
 
 use smallvec::SmallVec;
 use tsubame_acl::{
-    AccessRequest, Catalog, CatalogEntry, ChannelAccess, DatabaseAccess, Denial, KeyAccess, User,
+    AccessRequest, Account, Catalog, CatalogEntry, ChannelAccess, DatabaseAccess, Denial,
+    DenialReason, KeyAccess, KeyFilter, User,
 };
 use tsubame_base::protocol::{Args, OwnedArgs, parse_i64};
 use tsubame_storage::keyspace::SEARCH_DB;
@@ -13,6 +14,7 @@ use tsubame_storage::keyspace::SEARCH_DB;
 use super::cx::Cx;
 use super::spec::{Acl, Channels, Flags, KeyFlags};
 use super::table::{Command, CommandTable};
+use crate::pubsub::ChannelKind;
 use crate::server::Server;
 
 /// Returns the catalog of all commands under their declared names. ACL rules are not affected by
@@ -45,6 +47,29 @@ pub fn may_read_all_keys(cx: &Cx<'_>, args: &Args<'_>) -> bool {
     account.user().allows_with_all_keys_readable(&request)
 }
 
+/// Returns `true` if `user` may run a command that accesses no key, by its declared name.
+pub fn may_call(user: &User, name: &str) -> bool {
+    user.check(&bare_request(name)).is_ok()
+}
+
+/// Returns `true` if `user` may subscribe to a channel or pattern.
+pub fn may_subscribe(user: &User, kind: ChannelKind, name: &[u8]) -> bool {
+    let mut request = bare_request(match kind {
+        ChannelKind::Channel => "subscribe",
+        ChannelKind::Pattern => "psubscribe",
+        ChannelKind::Shard => "ssubscribe",
+    });
+    request.first_arg = Some(name);
+    let is_pattern = kind == ChannelKind::Pattern;
+    request.channels.push(ChannelAccess { arg_index: 1, name, is_pattern });
+    user.check(&request).is_ok()
+}
+
+fn bare_request<'a>(name: &str) -> AccessRequest<'a> {
+    let command = catalog().find(name.as_bytes()).expect("the command is declared");
+    AccessRequest { command, ..AccessRequest::default() }
+}
+
 impl Server {
     /// Checks that `user` may run a command in database `db`, and may read `other_keys`, which its
     /// arguments do not name. Does not record a denial in `ACL LOG`.
@@ -59,7 +84,37 @@ impl Server {
         let mut request = command.access_request(args, db, self.engine.store.databases());
         let read = |name| KeyAccess { arg_index: 0, name, reads: true, writes: false };
         request.keys.extend(other_keys.into_iter().map(read));
-        user.check(&request)
+        user.check(&request)?;
+        let is_denied = |key: &&KeyAccess<'_>| {
+            self.is_feed_stream(db, key.name)
+                && !command.flags.intersects(Flags::ADMIN)
+                && !self.may_use_feed(user, &request, db, key.name)
+        };
+        match request.keys.iter().find(is_denied) {
+            Some(key) => Err(Denial { reason: DenialReason::Key, arg_index: key.arg_index }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns `true` if `user` may read every key that the feed with this stream covers. Writes need
+    /// that too, because some of them, such as `XCLAIM`, return entries.
+    fn may_use_feed(&self, user: &User, request: &AccessRequest<'_>, db: u16, key: &[u8]) -> bool {
+        match self.config.change_feed.all().iter().find(|feed| feed.has_stream(db, key)) {
+            Some(feed) => user.allows_with_patterns(request, &feed.patterns()),
+            // Only the primary knows the definition.
+            None => user.allows_with_all_keys_readable(request),
+        }
+    }
+
+    /// Returns the filter that every key name must pass which the call `args` shows without having
+    /// received it as an argument.
+    #[inline]
+    pub fn key_filter(&self, account: Option<&Account>, args: &Args<'_>) -> KeyFilter {
+        if account.is_some_and(Account::is_unrestricted) {
+            return KeyFilter::ALL;
+        }
+        let command = self.commands.resolve(args);
+        command.map_or_else(|| KeyFilter::new(None, 0), |it| KeyFilter::new(account, it.id))
     }
 
     /// Returns `true` if `user` may run a command, and may read every key that starts with one of

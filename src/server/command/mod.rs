@@ -13,7 +13,7 @@ mod stop;
 mod table;
 mod wait_target;
 
-pub use access::{catalog, may_read_all_keys};
+pub use access::{catalog, may_call, may_read_all_keys, may_subscribe};
 pub use cx::{
     BlockRequest, CommandResult, Cx, TimeoutReply, db_arg, int_arg, reply_bytes_max, write_timeout,
 };

@@ -7,6 +7,7 @@ mod flush;
 mod full_streams;
 mod interruption;
 mod limits;
+mod permissions;
 mod restore;
 mod tiering;
 mod values;

@@ -1,12 +1,12 @@
-//! Tests how changing or deleting a user affects connected clients, and what `ACL LOG` records. All
-//! expectations also hold for Valkey 9.1 (run with `TSUBAME_TEST_SERVER`).
+//! Tests how changing or deleting a user affects connected clients, and what `ACL LOG` records. The
+//! expectations also hold for Valkey 9.1 (run with `TSUBAME_TEST_SERVER`), except for `off`.
 
 use crate::memory::limits;
 use crate::support::commands::{assert_replies, call, info, wait_for_blocked};
 use crate::support::{Client, Reply, Server};
 
 /// Creates a user with the given rules and returns a connection authenticated as that user.
-fn login_as_new_user(server: &Server, name: &str, rules: &str) -> Client {
+pub(super) fn login_as_new_user(server: &Server, name: &str, rules: &str) -> Client {
     let mut client = server.client();
     let line = format!("ACL SETUSER {name} reset on nopass {rules}");
     assert_replies(&mut client, &[(&line, "+OK"), (&format!("AUTH {name} x"), "+OK")]);
@@ -221,14 +221,13 @@ fn fast_path_enforces_permissions() {
 fn changes_to_the_default_user_control_access() {
     let server = Server::start(&[]);
     let admin = &mut login_as_new_user(&server, "admin", "+@all ~* &*");
-    let before = &mut server.client();
-    assert_replies(before, &[("GET a", "$-1")]);
+    let mut before = server.client();
+    assert_replies(&mut before, &[("GET a", "$-1")]);
     assert_replies(admin, &[("ACL SETUSER default off", "+OK")]);
     let after = &mut server.client();
     let no_auth = "-NOAUTH Authentication required.";
     assert_replies(after, &[("GET a", no_auth), ("NOPE", no_auth)]);
-    // Clients that were already authenticated stay authenticated.
-    assert_replies(before, &[("GET a", "$-1")]);
+    assert!(is_closed(before));
     assert_replies(admin, &[("ACL SETUSER default on", "+OK")]);
     assert_replies(after, &[("GET a", "$-1"), ("ACL WHOAMI", r#""default""#)]);
     assert_replies(admin, &[("ACL SETUSER default -@all +get", "+OK")]);

@@ -1,8 +1,12 @@
-//! ACLs, TLS, authentication of the cluster bus, and malformed input.
+//! ACLs, TLS, authentication of the cluster bus, file modes, and malformed input.
 
 mod acl;
 mod acl_config_rewrite;
 mod acl_roles;
 mod bad_input;
 mod bus_auth;
+mod file_modes;
+mod forged_lines;
+mod key_names;
+mod revocation;
 mod tls;

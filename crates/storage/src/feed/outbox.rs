@@ -40,6 +40,8 @@ pub struct Outboxes {
     /// The memory of the fullest outbox.
     largest_bytes: AtomicUsize,
     has_backpressure: AtomicBool,
+    /// Whether [`Outboxes::is_missing`] accepts any stream.
+    has_missing: AtomicBool,
     pub unmarked_log: UnmarkedLog,
 }
 
@@ -181,6 +183,13 @@ impl Outboxes {
         f(self.state.lock().outbox(db, stream))
     }
 
+    /// Returns `true` if a key is the stream of a feed that the primary has and this replica lacks.
+    #[inline]
+    pub fn is_missing(&self, db: u16, key: &[u8]) -> bool {
+        let is_it = |it: &Outbox| it.is_missing && it.stream.db == db && *it.stream.key == *key;
+        self.has_missing.load(Relaxed) && self.state.lock().outboxes.iter().any(is_it)
+    }
+
     /// Calls `f` with all outboxes.
     pub fn with_all<R>(&self, f: impl FnOnce(&[Outbox]) -> R) -> R {
         f(&self.state.lock().outboxes)
@@ -287,6 +296,7 @@ impl Outboxes {
             }
             outbox.is_missing = is_missing;
         }
+        self.has_missing.store(state.outboxes.iter().any(|it| it.is_missing), Relaxed);
         state.outboxes.retain(|it| {
             let is_in_use = !it.is_empty() || it.has_sender || now_ms < it.keeps_term_until_ms;
             is_in_use || it.is_declared || it.is_interrupted || is_defined(&it.stream)

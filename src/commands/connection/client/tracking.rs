@@ -206,8 +206,17 @@ fn tracking(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let info = cx.client.info.clone();
     info.is_redirect_broken.store(false, Ordering::Relaxed);
-    let tracker =
-        Tracker { info, mode, is_noloop: no_loop, redirect, was_invalidated: false.into() };
+    let user = cx.client.user.clone();
+    let command = cx.server.commands.resolve(args).expect("the command is running").id;
+    let tracker = Tracker {
+        info,
+        user,
+        command,
+        mode,
+        is_noloop: no_loop,
+        redirect,
+        was_invalidated: false.into(),
+    };
     cx.client.set_flag(ClientFlags::BROADCAST, tracker.is_broadcast());
     cx.client.set_flag(ClientFlags::TRACKING, true);
     let counters = &cx.server.engine.store.tracking;

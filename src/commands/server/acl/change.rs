@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use tsubame_acl::{
-    ChannelRevocation, DEFAULT_USER, ReloadOutcome, SetUserError, User, Users, read_file, role,
-    write_file,
+    DEFAULT_USER, ReloadOutcome, Revocation, SetUserError, User, Users, read_file, role, write_file,
 };
 use tsubame_base::protocol::Args;
 use tsubame_consensus::Blob;
@@ -144,7 +143,7 @@ fn set_user(
     server: &Server,
     users: &Users,
     args: &Args<'_>,
-) -> Result<Option<ChannelRevocation>, CommandError> {
+) -> Result<Option<Revocation>, CommandError> {
     let name = args.at(2);
     if !User::is_valid_name(name) {
         return Err(CommandError::err("Usernames can't contain spaces or null characters"));
@@ -177,13 +176,13 @@ fn read_users(server: &Server) -> Result<Vec<User>, CommandError> {
     Ok(users)
 }
 
-/// Closes the affected connections. The calling client receives its reply first.
+/// Closes the affected connections. The calling client receives its reply first. It stays connected
+/// if it has only disabled its user, so that it can finish its changes.
 fn disconnect_clients(cx: &mut Cx<'_>, outcome: &ReloadOutcome) {
-    for info in cx.server.clients_to_disconnect(outcome) {
-        if info.id == cx.client.id {
-            cx.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
-        } else {
-            cx.server.kill_client(&info);
-        }
+    let clients = cx.server.clients_to_disconnect(outcome);
+    clients.iter().filter(|it| it.id != cx.client.id).for_each(|it| cx.server.kill_client(it));
+    let is_deleted = cx.client.user.as_ref().is_some_and(|account| account.is_deleted());
+    if is_deleted || cx.client.has_forbidden_stream() {
+        cx.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
     }
 }

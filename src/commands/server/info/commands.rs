@@ -2,7 +2,7 @@
 
 use tsubame_config::Percentiles;
 
-use super::InfoWriter;
+use super::{InfoWriter, field_name};
 use crate::server::{CommandTotals, ReplyWait};
 
 pub(super) fn commandstats(out: &mut InfoWriter<'_>) {
@@ -27,10 +27,8 @@ pub(super) fn commandstats(out: &mut InfoWriter<'_>) {
 pub(super) fn errorstats(out: &mut InfoWriter<'_>) {
     out.section("Errorstats");
     for (code, count) in out.server.diagnostics.errors.list() {
-        // Scripts can return arbitrary error codes, so replace characters that would break the
-        // format.
-        let code = code.replace(['#', ':', '\r', '\n'], "_");
-        out.field(format!("errorstat_{code}"), format!("count={count}"));
+        // Scripts can return arbitrary error codes.
+        out.field(format!("errorstat_{}", field_name(&code)), format!("count={count}"));
     }
 }
 

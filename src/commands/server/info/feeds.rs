@@ -2,7 +2,7 @@
 
 use tsubame_storage::feed::{FeedStats, Outbox};
 
-use super::InfoWriter;
+use super::{InfoWriter, list_item};
 
 /// Has a line for each feed that is defined here or on the primary, or has undelivered records.
 pub(super) fn feeds(out: &mut InfoWriter<'_>) {
@@ -34,6 +34,7 @@ pub(super) fn feeds(out: &mut InfoWriter<'_>) {
             true => "ok",
             false => "undefined",
         };
+        let is_shown = out.key_filter.shows(stream.db, &stream.key);
         let line = format!(
             "db={},pending={},pending_bytes={},pending_age_ms={},dropped={dropped},\
              appended={appended},trimmed={trimmed},trimmed_unread={trimmed_unread},\
@@ -43,19 +44,14 @@ pub(super) fn feeds(out: &mut InfoWriter<'_>) {
             outbox.len(),
             outbox.bytes(),
             outbox.oldest().map_or(0, |record| now_ms.saturating_sub(record.time_ms())),
-            one_line(&String::from_utf8_lossy(&stream.key)),
+            if is_shown { list_item(&String::from_utf8_lossy(&stream.key)) } else { "?".into() },
         );
-        (line, error)
+        (line, error.filter(|_| is_shown))
     };
     let lines = outboxes
         .with_all(|outboxes| Vec::from_iter(outboxes.iter().filter(is_listed).map(describe)));
     for (index, (line, error)) in lines.into_iter().enumerate() {
         out.field(format!("feed_{index}"), line);
-        error.into_iter().for_each(|it| out.field(format!("feed_{index}_error"), one_line(&it)));
+        error.into_iter().for_each(|it| out.field(format!("feed_{index}_error"), list_item(&it)));
     }
-}
-
-/// Clients split the value of a field at commas and equals signs.
-fn one_line(text: &str) -> String {
-    text.replace(|it: char| it.is_control() || matches!(it, ',' | '='), "_")
 }

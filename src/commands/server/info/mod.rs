@@ -9,6 +9,7 @@ mod sections;
 mod stats;
 mod tiered;
 
+use std::borrow::Cow;
 use std::fmt::{Display, Write as _};
 
 pub(super) use memory::OplogMemory;
@@ -22,8 +23,10 @@ use crate::commands::{
     WhileBusy,
 };
 use crate::server::Server;
+use tsubame_acl::KeyFilter;
 use tsubame_base::protocol::Args;
 use tsubame_base::sys::unix_ms;
+use tsubame_base::text::one_line;
 use tsubame_storage::keyspace::Keyspace;
 
 static INFO: CommandSpec = CommandSpec {
@@ -96,6 +99,7 @@ struct InfoWriter<'a> {
     server: &'a Server,
     /// The database of the client, if a client is asking.
     db: Option<u16>,
+    key_filter: KeyFilter,
     /// The key counts per database. Empty unless the keyspace section is requested.
     keys: &'a KeyCounts,
     /// Zero unless the clients section is requested.
@@ -118,12 +122,27 @@ impl InfoWriter<'_> {
         let _ = write!(self.text, "# {title}\r\n");
     }
 
+    /// Writes one line, whatever the value contains.
     fn field(&mut self, name: impl AsRef<str>, value: impl Display) {
         self.text.push_str(name.as_ref());
         self.text.push(':');
+        let start = self.text.len();
         let _ = write!(self.text, "{value}");
+        if let Cow::Owned(escaped) = one_line(&self.text[start..]) {
+            self.text.replace_range(start.., &escaped);
+        }
         self.text.push_str("\r\n");
     }
+}
+
+/// Escapes text for a `name=value` item of a field. Clients split at commas and equals signs.
+fn list_item(text: &str) -> String {
+    one_line(text).replace([',', '='], "_")
+}
+
+/// Escapes text for the name of a field.
+fn field_name(text: &str) -> String {
+    text.replace(|it: char| it.is_control() || it.is_whitespace() || "#:,=".contains(it), "_")
 }
 
 /// The INFO values that must be collected from the shards.
@@ -154,6 +173,7 @@ pub(crate) fn render_sections(
     let mut out = InfoWriter {
         server,
         db: None,
+        key_filter: KeyFilter::ALL,
         keys,
         blocking_keys: *blocking_keys,
         key_sizes,
@@ -207,6 +227,7 @@ fn info(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let mut out = InfoWriter {
         server,
         db: Some(cx.db),
+        key_filter: server.key_filter(cx.user.as_deref(), args),
         keys,
         blocking_keys,
         key_sizes,

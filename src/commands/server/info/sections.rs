@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use tsubame_base::sys::{cpu_seconds, monotonic_ms, thread_cpu_seconds, unix_us};
 use tsubame_config::{Choice, TSUBAME_VERSION, VALKEY_VERSION};
 
-use super::InfoWriter;
+use super::{InfoWriter, list_item};
 use crate::backup::Backup;
 use crate::dispatch::ticks_per_second;
 use crate::node::shutdown::Shutdown;
@@ -79,12 +79,13 @@ pub(super) fn server(out: &mut InfoWriter<'_>) {
         out.field(format!("listener{listener}"), line);
         listener += 1;
     };
-    let bind: String = config.bind.get().iter().map(|addr| format!(",bind={addr}")).collect();
+    let bind: String =
+        config.bind.get().iter().map(|addr| format!(",bind={}", list_item(addr))).collect();
     if config.port.get() != 0 {
         add(out, format!("name=tcp{bind},port={}", config.port.get()));
     }
     if !config.unixsocket.is_empty() {
-        add(out, format!("name=unix,bind={}", config.unixsocket.string()));
+        add(out, format!("name=unix,bind={}", list_item(&config.unixsocket.string())));
     }
     if config.tls_port.get() != 0 {
         add(out, format!("name=tls{bind},port={}", config.tls_port.get()));
@@ -269,7 +270,7 @@ pub(super) fn replication(out: &mut InfoWriter<'_>) {
     }
     for (number, replica) in replicas.iter().enumerate() {
         let (state, lag_s) = (replica.state().name(), replica.lag_s());
-        let (ip, port, offset) = (&replica.ip, replica.port, replica.acked());
+        let (ip, port, offset) = (list_item(&replica.ip), replica.port, replica.acked());
         let line =
             format!("ip={ip},port={port},state={state},offset={offset},lag={lag_s},type=replica");
         out.field(format!("slave{number}"), line);

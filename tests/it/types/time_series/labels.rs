@@ -105,7 +105,7 @@ fn a_query_fails_if_the_user_may_not_read_a_match() {
         TS.MGET FILTER l=1 => -NOPERM*
         TS.MREVRANGE - + FILTER l=1 GROUPBY l REDUCE sum => -NOPERM*
         EVAL return(redis.call('TS.MGET','FILTER','l=1')) 0 => -NOPERM*
-        TS.QUERYINDEX l=1 => ["mine", "secret"]
+        TS.QUERYINDEX l=1 => ["mine"]
         GET mine => -NOPERM*"#,
     );
 }

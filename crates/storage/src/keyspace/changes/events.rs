@@ -41,10 +41,12 @@ pub enum Event {
 /// A key invalidation for clients that have tracking enabled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invalidation {
+    /// The database in which the key has changed. Without a `writer_id`, it has no meaning.
+    pub db: u16,
     pub key: Box<[u8]>,
     /// IDs of the clients that have read the key.
     pub readers: Box<[u64]>,
     /// ID of the client that changed the key, or 0 for a change by the server, such as expiry.
-    /// `None` if the key is unchanged and was evicted from the tracking table.
+    /// `None` if the key is unchanged and was removed from the tracking table.
     pub writer_id: Option<u64>,
 }

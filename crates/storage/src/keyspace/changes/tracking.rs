@@ -227,10 +227,14 @@ impl Keyspace<'_> {
         if let Some(changes) = &self.store.changed_keys {
             changes.lock().insert((key.hash, self.db));
         }
+        self.invalidate(self.db, key, Some(self.writer_id));
+    }
+
+    fn invalidate(&mut self, db: u16, key: &Key<'_>, writer_id: Option<u64>) {
         let readers = self.take_readers(key);
         if !readers.is_empty() || self.store.tracking.has_bcast_clients() {
-            let (key, writer_id) = (key.bytes.into(), Some(self.writer_id));
-            self.effects.events.push(Event::Invalidate(Invalidation { key, readers, writer_id }));
+            let invalidation = Invalidation { db, key: key.bytes.into(), readers, writer_id };
+            self.effects.events.push(Event::Invalidate(invalidation));
         }
     }
 
@@ -272,12 +276,18 @@ impl Keyspace<'_> {
         let data = self.shard(shard);
         // Includes tracked keys that do not exist, since clients may have cached the miss.
         let tracked = data.tracked.keys.iter().map(|key| key.name().to_vec());
-        let mut names: Vec<Vec<u8>> = tracked.filter(|name| key_slot(name) == slot).collect();
+        let tracked: Vec<Vec<u8>> = tracked.filter(|name| key_slot(name) == slot).collect();
+        let mut present = Vec::new();
         if self.store.tracking.has_bcast_clients() {
-            let tables = data.dbs().values().filter_map(|db| db.slot_table(slot));
-            names.extend(tables.flat_map(|table| table.iter()).map(|key| key.key_bytes().to_vec()));
+            for (number, db) in data.dbs().iter() {
+                let entries = db.slot_table(slot).into_iter().flat_map(|table| table.iter());
+                present.extend(entries.map(|entry| (number, entry.key_bytes().to_vec())));
+            }
         }
-        names.iter().for_each(|name| self.queue_invalidation(&Key::new(name)));
+        tracked.iter().for_each(|name| self.invalidate(0, &Key::new(name), None));
+        for (db, name) in present {
+            self.invalidate(db, &Key::new(&name), Some(self.writer_id));
+        }
     }
 
     /// Evicts a random tracked key of a shard and invalidates it, if more than `max` keys are
@@ -290,9 +300,7 @@ impl Keyspace<'_> {
         if self.is_locked(Key::new(&name).id()) || !self.store.tracking.claim_excess(max) {
             return false;
         }
-        let readers = self.take_readers(&Key::new(&name));
-        let invalidation = Invalidation { key: name.into(), readers, writer_id: None };
-        self.effects.events.push(Event::Invalidate(invalidation));
+        self.invalidate(0, &Key::new(&name), None);
         self.store.tracking.release_claim();
         true
     }
