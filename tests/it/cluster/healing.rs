@@ -69,7 +69,7 @@ fn older_replica_waits_for_its_loading_primary() {
     let client = &mut nodes[0].client();
     assert_replies(
         client,
-        &[("ACL SETUSER default -psync -sync", "+OK"), ("CLIENT KILL TYPE replica", ":1")],
+        &[("ACL SETUSER default -psync -sync", "+OK"), ("CLIENT KILL TYPE replica", ":0")],
     );
     assert_eq!(client.call(&["SET", "b", &"x".repeat(1 << 20)]).to_string(), "+OK");
     // Only the rule for a loading primary can cause a failover.
