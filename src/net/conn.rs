@@ -11,6 +11,7 @@ use tsubame_base::sys::{TemporaryMemory, kind, lazy_free, scratch, size_class};
 use tsubame_transport::socket::Socket;
 use tsubame_transport::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
 
+use super::invalidation_fence::InvalidationFence;
 use super::output_queue::{OutputQueue, SEND_BYTES_MAX, write_some};
 use crate::dispatch::Executor;
 use crate::persistence::reply_release;
@@ -154,11 +155,13 @@ const HALF_CLOSED_WAIT_MS: u64 = 1000;
 /// Minimum reported size of a client's reply buffer.
 const REPLY_BUFFER_BYTES_MIN: u32 = 1024;
 
-/// The state of output that waits for the log to become durable.
+/// The state of output that waits for the log to become durable, or for invalidations to be sent.
 #[derive(Debug, Default)]
 pub(super) struct Hold {
-    /// The output is held until the log is durable up to this offset. 0 if it is not held.
+    /// The output is held until the log is durable up to this offset. 0 if it is not held for that.
     offset: u64,
+    /// It is also held until this has passed.
+    pub(super) fence: Option<InvalidationFence>,
     /// A lower offset that suffices for the first bytes of the held output, and their number.
     /// Without it, a steady flow of push messages would keep all output held.
     prefix: Option<(u64, usize)>,
@@ -300,7 +303,7 @@ impl Conn {
         if self.may_release(offset, durable_offset) {
             return;
         }
-        if !self.is_held() {
+        if !self.is_held_for_log() {
             self.hold.since = server.clock.raw();
         }
         self.hold.kind = kind;
@@ -318,6 +321,10 @@ impl Conn {
 
     #[inline]
     pub(super) fn is_held(&self) -> bool {
+        self.hold.offset > 0 || matches!(self.hold, Hold { fence: Some(_), .. })
+    }
+
+    pub(super) fn is_held_for_log(&self) -> bool {
         self.hold.offset > 0
     }
 
@@ -334,9 +341,13 @@ impl Conn {
         self.client.blocked.as_ref().is_some_and(|it| it.wait_target().is_some())
     }
 
-    /// Stops holding the output if the durable offset `offset` is far enough. Returns `true` if the
-    /// output is not held any more.
+    /// Stops holding the output if the durable offset `offset` is far enough, and any fence has
+    /// passed. Returns `true` if the output is not held any more.
     pub(super) fn release_if_durable(&mut self, offset: u64) -> bool {
+        if self.hold.fence.as_ref().is_some_and(|fence| !fence.has_passed()) {
+            return false;
+        }
+        self.hold.fence = None;
         let is_durable = self.may_release(self.hold.offset, offset);
         if is_durable {
             self.hold = Hold::default();
@@ -345,7 +356,7 @@ impl Conn {
         {
             // The next prefix includes what the socket does not accept. An error recurs later.
             _ = self.output.send(&mut self.socket, bytes);
-            self.hold = Hold { prefix: None, has_released_prefix: true, seconds: 0, ..self.hold };
+            (self.hold.prefix, self.hold.has_released_prefix, self.hold.seconds) = (None, true, 0);
             self.publish_output_bytes();
         }
         is_durable

@@ -8,6 +8,7 @@
 mod conn;
 mod conns;
 mod event_loop;
+mod invalidation_fence;
 mod output_queue;
 mod round;
 

@@ -43,10 +43,10 @@ impl<'a> PushBatch<'a> {
         }
     }
 
-    /// Posts all added messages.
-    pub fn post(mut self) {
+    /// Posts all added messages. Returns the workers that get any: a bit for each ID modulo 64.
+    pub fn post(mut self) -> u64 {
         if self.messages.is_empty() {
-            return;
+            return 0;
         }
         self.messages.sort_by_key(|(worker, ..)| *worker);
         let workers = self.messages.iter().fold(0, |set, (worker, ..)| set | 1 << (worker % 64));
@@ -59,6 +59,7 @@ impl<'a> PushBatch<'a> {
             Some(earlier) => DEFERRED.set(Some(earlier | workers)),
             None => wake(self.mailboxes, workers),
         }
+        workers
     }
 }
 

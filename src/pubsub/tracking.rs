@@ -284,10 +284,11 @@ impl Trackers {
         self.0.read().prefixes.values().map(HashMap::len).sum()
     }
 
-    /// Sends an invalidation to the clients that have read a changed key.
-    pub fn invalidate_for_readers(&self, stale: &Invalidation, mut batch: PushBatch<'_>) {
+    /// Sends an invalidation to the clients that have read a changed key. Like the other
+    /// invalidations of a write, it returns the result of [`PushBatch::post`].
+    pub fn invalidate_for_readers(&self, stale: &Invalidation, mut batch: PushBatch<'_>) -> u64 {
         if stale.readers.is_empty() {
-            return;
+            return 0;
         }
         let table = self.0.read();
         let should_notify = |tracker: &&Arc<Tracker>| {
@@ -300,7 +301,7 @@ impl Trackers {
         let readers =
             stale.readers.iter().filter_map(|id| table.clients.get(id)).filter(should_notify);
         add_for_readers(&mut batch, &stale.key, readers);
-        batch.post();
+        batch.post()
     }
 
     /// Sends an invalidation to one client, whatever its mode.
@@ -316,7 +317,7 @@ impl Trackers {
         &self,
         changed: &BTreeMap<(Box<[u8]>, u16), u64>,
         mut batch: PushBatch<'_>,
-    ) {
+    ) -> u64 {
         let table = self.0.read();
         let mut by_prefix = BTreeMap::<&[u8], (&[u64], Vec<ChangedKey<'_>>)>::new();
         for ((name, db), writer_id) in changed {
@@ -352,7 +353,7 @@ impl Trackers {
                 add_invalidation(&mut batch, Some(names), std::iter::once(tracker));
             }
         }
-        batch.post();
+        batch.post()
     }
 
     /// Tells a client in broadcast mode to invalidate its whole cache if its user may not read all
@@ -366,9 +367,9 @@ impl Trackers {
     }
 
     /// Tells all tracking clients to invalidate their whole cache.
-    pub fn invalidate_all(&self, mut batch: PushBatch<'_>) {
+    pub fn invalidate_all(&self, mut batch: PushBatch<'_>) -> u64 {
         let table = self.0.read();
         add_invalidation(&mut batch, None, table.clients.values());
-        batch.post();
+        batch.post()
     }
 }

@@ -12,7 +12,7 @@ impl Server {
     /// Delivers and drains `events`. Call it while the changed shards are latched, so that clients
     /// see the events in execution order.
     pub fn publish_events(&self, events: &mut Vec<Event>) {
-        let mut changed = BTreeMap::new();
+        let (mut changed, mut workers) = (BTreeMap::new(), 0u64);
         for event in events.drain(..) {
             match event {
                 Event::Key { name, db, key, subkeys } => {
@@ -28,7 +28,8 @@ impl Server {
                     self.messaging.monitors.feed(line, self.push_batch(ClientClass::Normal))
                 }
                 Event::Invalidate(stale) => {
-                    self.messaging
+                    workers |= self
+                        .messaging
                         .trackers
                         .invalidate_for_readers(&stale, self.push_batch(ClientClass::Normal));
                     if let Some(writer_id) = stale.writer_id
@@ -42,14 +43,23 @@ impl Server {
                     self.messaging.trackers.invalidate_for_client(reader, &key, batch);
                 }
                 Event::InvalidateAll => {
-                    self.messaging.trackers.invalidate_all(self.push_batch(ClientClass::Normal))
+                    workers |= self
+                        .messaging
+                        .trackers
+                        .invalidate_all(self.push_batch(ClientClass::Normal));
                 }
             }
         }
         if !changed.is_empty() {
-            self.messaging
+            workers |= self
+                .messaging
                 .trackers
                 .broadcast_invalidations(&changed, self.push_batch(ClientClass::Normal));
+        }
+        if workers != 0 {
+            let inputs = self.workers.inputs.iter().enumerate();
+            let receivers = inputs.filter(|(id, _)| workers >> (id % 64) & 1 != 0);
+            receivers.for_each(|(_, input)| input.invalidations.record_posted());
         }
     }
 

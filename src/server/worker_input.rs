@@ -1,5 +1,7 @@
-//! What publishers need to see of another worker's input. See `net::event_loop::publish_fence`.
+//! What publishers and writers need to see of another worker's input. See
+//! `net::event_loop::publish_fence` and `net::invalidation_fence`.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -20,11 +22,42 @@ pub struct WorkerInput {
     /// Set when the worker starts.
     pub probe: OnceLock<ReadinessProbe>,
     pub state: InputState,
+    pub invalidations: InvalidationCounts,
+}
+
+/// Counts the batches of invalidations for the clients of one worker.
+#[derive(Default)]
+pub struct InvalidationCounts {
+    posted: AtomicU64,
+    /// The first batches that the worker is known to have passed to the sockets.
+    sent: AtomicU64,
+}
+
+impl InvalidationCounts {
+    /// Counts a batch that is in the mailbox already.
+    pub fn record_posted(&self) {
+        self.posted.fetch_add(1, Ordering::Release);
+    }
+
+    pub fn record_sent(&self, posted: u64) {
+        self.sent.fetch_max(posted, Ordering::Release);
+    }
+
+    /// Returns the number of posted batches, unless all have been sent.
+    pub fn unsent_until(&self) -> Option<u64> {
+        Some(self.posted.load(Ordering::Acquire))
+            .filter(|it| *it > self.sent.load(Ordering::Acquire))
+    }
 }
 
 impl WorkerInput {
     pub fn new(selector: mio::Registry) -> Self {
-        Self { selector, probe: OnceLock::new(), state: InputState::default() }
+        Self {
+            selector,
+            probe: OnceLock::new(),
+            state: InputState::default(),
+            invalidations: InvalidationCounts::default(),
+        }
     }
 
     /// See [`InputState::scans_needed`]. `has_events` is the state of the selector, which the caller

@@ -143,7 +143,8 @@ pub enum Message {
     Push { to: Recipients, push: PushMessage },
     /// Close the connection. With `after_reply`, send its queued output first.
     Kill { conn: ConnId, after_reply: bool },
-    /// The durable or replicated log offset has advanced since the worker requested a notification.
+    /// The durable or replicated log offset has advanced since the worker requested a notification,
+    /// or one of its invalidation fences has passed. Check the held replies.
     LogAdvanced,
     /// A `dispatch::Task`, which needs access to the keyspace.
     Task(Box<dyn Any + Send>),
@@ -154,6 +155,9 @@ pub enum Message {
     Fence { scans: u64, guard: Arc<dyn Any + Send + Sync> },
     /// All guards of one of this worker's fences have been dropped.
     FencePassed,
+    /// Drop `guard` after an attempt to send the push messages that have arrived by now. They include
+    /// the first `posted` invalidations. See `net::invalidation_fence`.
+    InvalidationFence { posted: u64, guard: Arc<dyn Any + Send + Sync> },
     /// The slot of a shard channel has moved to another node. Unsubscribe the client and notify it.
     ShardChannelRemoved { conn: ConnId, channel: Arc<[u8]> },
     /// The server has become a replica. Unblock the clients whose commands it can no longer serve.

@@ -178,7 +178,8 @@ impl EventLoop {
     pub(super) fn close(&mut self, token: usize) {
         let Some(mut conn) = self.conns.remove(token) else { return };
         let server = self.executor.server.clone();
-        if conn.is_in_wait()
+        if conn.hold.fence.take().is_some()
+            || conn.is_in_wait()
             || conn.is_send_scheduled && conn.pending_bytes() < 2 * DEFERRED_BYTES_MAX
         {
             // These replies may have been deferred.

@@ -55,6 +55,9 @@ impl EventLoop {
                 if is_write || durable.holds_replies() || !durable.waits_for_replicas() {
                     self.hold_until(token, write_offset);
                 }
+                if is_write {
+                    self.hold_for_invalidations(token);
+                }
                 self.unblock(token, &reply, true);
             }
             (None, Some(reason)) => self.reply_to_unserved(token, &reason),

@@ -1,10 +1,12 @@
 //! Clients that wait for the log to reach an offset: those in `WAIT` or `WAITAOF`, and those whose
-//! replies are held for `appendfsync always`, for a busy AOF, for replicas or for a commit.
+//! replies are held for `appendfsync always`, for a busy AOF, for replicas, for a commit or for an
+//! invalidation fence.
 
 use std::sync::atomic::Ordering;
 
 use super::EventLoop;
 use crate::net::conn::Conn;
+use crate::net::invalidation_fence::InvalidationFence;
 use crate::persistence::reply_release;
 use crate::replication::DirectAcks;
 use crate::server::command::WaitReason;
@@ -20,6 +22,16 @@ impl EventLoop {
         let was_held = conn.is_held();
         conn.hold_until(offset, &self.executor.server);
         if conn.is_held() && !was_held {
+            self.log_waiters.push(token);
+        }
+    }
+
+    /// Holds the following output of a connection until all invalidations so far have been sent.
+    pub(super) fn hold_for_invalidations(&mut self, token: usize) {
+        if InvalidationFence::may_be_needed(&self.executor)
+            && let Some(fence) = InvalidationFence::post(&self.executor)
+        {
+            self.conns[token].hold.fence = Some(fence);
             self.log_waiters.push(token);
         }
     }
@@ -47,7 +59,8 @@ impl EventLoop {
             false => server.config.node_timeout_ms() / 1000 + COMMIT_MARGIN_SECONDS,
         };
         let is_waiting = |conn: &Conn| {
-            conn.is_held() && (durable.waits_for_commit() || conn.hold.kind == ReplyWait::Replicas)
+            conn.is_held_for_log()
+                && (durable.waits_for_commit() || conn.hold.kind == ReplyWait::Replicas)
         };
         let held = self.conns.iter().filter(|(_, conn)| is_waiting(conn));
         for token in held.map(|(token, _)| token).collect::<Vec<_>>() {
@@ -102,6 +115,7 @@ impl EventLoop {
         let Some(conn) = self.conns.get_mut(token) else { return false };
         if conn.is_held() {
             let (since, last_kind) = (conn.hold.since, conn.hold.kind);
+            let has_waited_for_log = conn.is_held_for_log();
             if !conn.release_if_durable(durable_offset) {
                 conn.hold.kind = kind;
                 if conn.hold.has_released_prefix {
@@ -111,12 +125,14 @@ impl EventLoop {
             }
             let executor = &self.executor;
             let micros = executor.micros(executor.ticks().saturating_sub(since));
-            executor.server.record_reply_wait(
-                executor.worker_id,
-                last_kind,
-                micros,
-                executor.now_ms,
-            );
+            if has_waited_for_log {
+                executor.server.record_reply_wait(
+                    executor.worker_id,
+                    last_kind,
+                    micros,
+                    executor.now_ms,
+                );
+            }
             if !self.send_more(token) {
                 return false;
             }

@@ -258,6 +258,9 @@ impl EventLoop {
             if !self.pushes.is_empty() {
                 self.send_pushes(start);
             }
+            if self.pushes.has_fences() {
+                self.pass_invalidation_fences();
+            }
             let now = self.executor.ticks();
             self.rebalancer.round_ticks += now.saturating_sub(start);
             self.rebalance(now);
@@ -509,6 +512,9 @@ impl EventLoop {
                 self.force_sunsubscribe(conn, &channel)
             }
             Message::Fence { scans, guard } => self.fences.hold(scans, guard),
+            Message::InvalidationFence { posted, guard } => {
+                self.add_invalidation_fence(posted, guard)
+            }
             Message::FencePassed => self.resume_publishers(),
             Message::Demoted => self.unblock_after_demotion(),
             Message::DeliverChanges => self.tasks.push(crate::feed::delivery_task()),

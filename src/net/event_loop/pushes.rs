@@ -5,6 +5,7 @@
 //! recipient then waits for its turn to send. Sending is divided into time slices, so other clients
 //! are not delayed, and later messages join those that still wait.
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use tsubame_config::ClientClass;
 
 use super::EventLoop;
 use crate::net::output_queue::BATCH_BYTES_MAX;
+use crate::persistence::reply_release;
 use crate::session::{ClientFlags, ConnId, PushMessage, PushMode, Recipients};
 
 /// Minimum length of a time slice for sending.
@@ -26,6 +28,20 @@ pub(super) struct Pushes {
     run: Run,
     /// The connections that wait for their turn to send, oldest first.
     unsent: VecDeque<usize>,
+    /// The number of connections that have left `unsent`.
+    turns: u64,
+    fences: Vec<HeldFence>,
+}
+
+/// An invalidation fence that waits for this worker.
+#[derive(Debug)]
+struct HeldFence {
+    posted: u64,
+    /// The value of [`Pushes::turns`] at which all earlier messages have had their turn.
+    turns: u64,
+    /// The log offset for which those messages may be held.
+    offset: u64,
+    _guard: Arc<dyn Any + Send + Sync>,
 }
 
 #[derive(Debug, Default)]
@@ -41,6 +57,11 @@ impl Pushes {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.unsent.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn has_fences(&self) -> bool {
+        !self.fences.is_empty()
     }
 
     pub(super) fn check_capacity(&mut self, check: &mut CapacityCheck) {
@@ -134,11 +155,44 @@ impl EventLoop {
         let slice_start = self.executor.ticks();
         let slice_us = self.executor.micros(slice_start.saturating_sub(start)).max(SLICE_US_MIN);
         while let Some(token) = self.pushes.unsent.pop_front() {
+            self.pushes.turns += 1;
             self.send_pushes_of(token);
             if self.executor.micros(self.executor.ticks().saturating_sub(slice_start)) > slice_us {
                 break;
             }
         }
+    }
+
+    /// Keeps a fence until the messages that precede it have been sent.
+    pub(super) fn add_invalidation_fence(
+        &mut self,
+        posted: u64,
+        guard: Arc<dyn Any + Send + Sync>,
+    ) {
+        let turns = self.pushes.turns + self.pushes.unsent.len() as u64;
+        let offset = self.executor.server.offset_of_all_writes();
+        self.pushes.fences.push(HeldFence { posted, turns, offset, _guard: guard });
+    }
+
+    /// Drops the fences whose messages have been sent, as far as the sockets have accepted them.
+    pub(super) fn pass_invalidation_fences(&mut self) {
+        let (server, me) = (self.executor.server.clone(), self.executor.worker_id);
+        let mut released = u64::MAX;
+        if self.pushes.fences.iter().any(|fence| fence.offset > 0) {
+            // This offset is read first, so that the check sends all that it covers. The check also
+            // arranges for a message when it advances.
+            released = reply_release(&server).0;
+            self.check_log_waiters();
+        }
+        let is_held = |token: &usize| self.conns.get(*token).is_some_and(|it| it.is_held_for_log());
+        let (turns, is_any_held) = (self.pushes.turns, self.log_waiters.iter().any(is_held));
+        self.pushes.fences.retain(|fence| {
+            let has_passed = fence.turns <= turns && (fence.offset <= released || !is_any_held);
+            if has_passed {
+                server.workers.inputs[me].invalidations.record_sent(fence.posted);
+            }
+            !has_passed
+        });
     }
 
     fn send_pushes_of(&mut self, token: usize) {

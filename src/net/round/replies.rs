@@ -8,10 +8,11 @@ use smallvec::SmallVec;
 use tsubame_base::protocol::SharedPart;
 use tsubame_base::shared_bytes::LONG_BYTES;
 
-use super::{ConnOutcome, OUT_BYTES_SOFT_MAX, Round};
+use super::{ConnOutcome, OUT_BYTES_SOFT_MAX, Request, Round};
 use crate::dispatch::Executor;
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
+use crate::net::invalidation_fence::InvalidationFence;
 use crate::net::output_queue::DEFERRED_BYTES_MAX;
 use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
 
@@ -28,6 +29,9 @@ impl Round {
         outcomes: &mut Vec<ConnOutcome>,
     ) {
         executor.write_aof();
+        if InvalidationFence::may_be_needed(executor) {
+            self.hold_for_invalidations(executor, conns, self.first_unsent..end);
+        }
         self.unsent_since = None;
         let mut is_any_closed = false;
         for index in self.first_unsent..end {
@@ -78,6 +82,9 @@ impl Round {
             return;
         }
         executor.write_aof();
+        if InvalidationFence::may_be_needed(executor) {
+            self.hold_for_invalidations(executor, conns, running..running + 1);
+        }
         let (from, sent_bytes) =
             (pipeline.reply_start, (pipeline.sent_bytes, pipeline.hold_offset));
         let conn = &mut conns[pipeline.token];
@@ -100,6 +107,33 @@ impl Round {
         self.pipelines[running].sent_bytes += len;
         self.out.truncate(from);
         self.shared.clear();
+    }
+
+    /// Holds the replies of those `pipelines` that may have written, until all invalidations so far
+    /// have been sent.
+    #[cold]
+    fn hold_for_invalidations(
+        &self,
+        executor: &Executor,
+        conns: &mut ConnTable,
+        pipelines: Range<usize>,
+    ) {
+        let first = self.requests.partition_point(|it| (it.pipeline as usize) < pipelines.start);
+        let may_write =
+            |it: &Request| it.is_transaction() || it.command.is_some_and(|it| it.is_write());
+        let mut fence: Option<Option<InvalidationFence>> = None;
+        for requests in self.requests[first..].chunk_by(|a, b| a.pipeline == b.pipeline) {
+            let index = requests[0].pipeline as usize;
+            if index >= pipelines.end {
+                break;
+            }
+            // A command that waits has no reply yet, and must keep its place.
+            if requests.iter().any(may_write) && !self.replies_of(index).is_empty() {
+                let fence = fence.get_or_insert_with(|| InvalidationFence::post(executor));
+                let Some(fence) = fence else { break };
+                conns[self.pipelines[index].token].hold.fence = Some(fence.clone());
+            }
+        }
     }
 
     /// Returns `true` if the replies so far are small enough to wait for more.

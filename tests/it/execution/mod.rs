@@ -4,6 +4,7 @@ pub(crate) mod blocked_clients;
 mod connection_migration;
 mod fairness;
 mod fast_paths;
+mod invalidation_order;
 mod isolation;
 mod offloading;
 mod pubsub_delivery;
