@@ -1,8 +1,9 @@
 //! Keeps the reply to a write from overtaking the invalidations of client-side caches.
 //!
 //! Before a worker sends such a reply, it posts a fence to each worker that may have unsent
-//! invalidations, and holds the reply until all of them have dropped it. They do so after one attempt
-//! to send, so a client that does not read delays no writer. See `docs/internals/pubsub.md`.
+//! invalidations, and holds the reply until all of them have dropped it. They do so after one
+//! attempt to send, so a client that does not read delays no writer. See
+//! `docs/internals/pubsub.md`.
 
 use std::any::Any;
 use std::sync::{Arc, Weak};
@@ -33,8 +34,8 @@ impl InvalidationFence {
         executor.server.engine.store.tracking.has_clients()
     }
 
-    /// Posts a fence behind all invalidations so far, or returns `None` if all have been sent. Those
-    /// of other writers count too: only the first write to a cached key causes one.
+    /// Posts a fence behind all invalidations so far, or returns `None` if all have been sent.
+    /// Those of other writers count too: only the first write to a cached key causes one.
     pub(super) fn post(executor: &Executor) -> Option<Self> {
         let (server, mut guard) = (&executor.server, None);
         for (worker, input) in server.workers.inputs.iter().enumerate() {

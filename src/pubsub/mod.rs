@@ -174,8 +174,8 @@ impl PubSub {
         self.map_of(kind).read().len()
     }
 
-    /// Returns the clients that have a subscription that `is_permitted` rejects. A client can appear
-    /// more than once.
+    /// Returns the clients that have a subscription that `is_permitted` rejects. A client can
+    /// appear more than once.
     pub fn unauthorized_subscribers(
         &self,
         is_permitted: impl Fn(&ClientInfo, ChannelKind, &[u8]) -> bool,

@@ -3,8 +3,8 @@
 //!
 //! The keys that each client has read are recorded in the shards (`keyspace/changes/tracking.rs`).
 //! As with channels, messages are posted while the registry is locked. Once a client is removed,
-//! all its remaining messages are in its worker's mailbox. A message names only keys that the user of
-//! the tracking client may read.
+//! all its remaining messages are in its worker's mailbox. A message names only keys that the user
+//! of the tracking client may read.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -311,8 +311,8 @@ impl Trackers {
         batch.post();
     }
 
-    /// Sends invalidations to the clients in broadcast mode. `changed` maps each changed key and its
-    /// database to the ID of the client that wrote it last.
+    /// Sends invalidations to the clients in broadcast mode. `changed` maps each changed key and
+    /// its database to the ID of the client that wrote it last.
     pub fn broadcast_invalidations(
         &self,
         changed: &BTreeMap<(Box<[u8]>, u16), u64>,

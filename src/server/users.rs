@@ -47,8 +47,8 @@ impl Server {
     }
 
     /// Returns the clients whose user is deleted or disabled, or may no longer have one of their
-    /// streams. A client can appear more than once. Invalidates the caches of the clients that may no
-    /// longer hear of all their keys.
+    /// streams. A client can appear more than once. Invalidates the caches of the clients that may
+    /// no longer hear of all their keys.
     pub fn clients_to_disconnect(&self, outcome: &ReloadOutcome) -> Vec<Arc<ClientInfo>> {
         let ReloadOutcome { revocations, deleted_users } = outcome;
         if revocations.is_empty() && deleted_users.is_empty() {
@@ -85,11 +85,11 @@ impl Server {
 }
 
 impl Client {
-    /// Returns `true` if the client is a monitor, a replica or a subscriber, and its user may not be
-    /// that.
+    /// Returns `true` if the client is a monitor, a replica or a subscriber, and its user may not
+    /// be that.
     ///
-    /// A command that starts such a stream takes no lock, so a change of the user can miss it. It has
-    /// to call this after it has set its flag.
+    /// A command that starts such a stream takes no lock, so a change of the user can miss it. It
+    /// has to call this after it has set its flag.
     pub fn has_forbidden_stream(&self) -> bool {
         let Some(account) = self.user.as_ref().filter(|_| self.flags.intersects(RECEIVES)) else {
             return false;
@@ -106,8 +106,8 @@ impl Client {
     }
 }
 
-/// Returns `false` if a client with these flags is a monitor, a replica or a slot import, and `user`
-/// may not run the command for that.
+/// Returns `false` if a client with these flags is a monitor, a replica or a slot import, and
+/// `user` may not run the command for that.
 fn may_stream(user: &User, flags: ClientFlags) -> bool {
     let commands: &[&str] = if flags.intersects(ClientFlags::SLOT_IMPORT) {
         &["cluster|syncslots"]

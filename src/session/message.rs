@@ -155,8 +155,8 @@ pub enum Message {
     Fence { scans: u64, guard: Arc<dyn Any + Send + Sync> },
     /// All guards of one of this worker's fences have been dropped.
     FencePassed,
-    /// Drop `guard` after an attempt to send the push messages that have arrived by now. They include
-    /// the first `posted` invalidations. See `net::invalidation_fence`.
+    /// Drop `guard` after an attempt to send the push messages that have arrived by now. They
+    /// include the first `posted` invalidations. See `net::invalidation_fence`.
     InvalidationFence { posted: u64, guard: Arc<dyn Any + Send + Sync> },
     /// The slot of a shard channel has moved to another node. Unsubscribe the client and notify it.
     ShardChannelRemoved { conn: ConnId, channel: Arc<[u8]> },

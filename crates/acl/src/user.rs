@@ -346,8 +346,8 @@ impl User {
         })
     }
 
-    /// Returns `true` if one selector allows both the request and reading every key that matches one
-    /// of the glob `patterns`, as a change feed requires.
+    /// Returns `true` if one selector allows both the request and reading every key that matches
+    /// one of the glob `patterns`, as a change feed requires.
     pub fn allows_with_patterns(&self, request: &AccessRequest<'_>, patterns: &[&[u8]]) -> bool {
         self.selectors.iter().any(|selector| {
             patterns.iter().all(|it| selector.allows_reading_matches(it))

@@ -278,8 +278,8 @@ impl Search {
     }
 
     /// Fails unless the user may run the query's command on every matching key. The dispatcher has
-    /// not checked the command that `TS.SHARDQUERY` names. `TS.QUERYINDEX` and `TS.QUERYLABELS` omit
-    /// the series that their client may not read instead.
+    /// not checked the command that `TS.SHARDQUERY` names. `TS.QUERYINDEX` and `TS.QUERYLABELS`
+    /// omit the series that their client may not read instead.
     fn check_permissions(
         &self,
         server: &Server,

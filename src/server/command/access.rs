@@ -96,8 +96,8 @@ impl Server {
         }
     }
 
-    /// Returns `true` if `user` may read every key that the feed with this stream covers. Writes need
-    /// that too, because some of them, such as `XCLAIM`, return entries.
+    /// Returns `true` if `user` may read every key that the feed with this stream covers. Writes
+    /// need that too, because some of them, such as `XCLAIM`, return entries.
     fn may_use_feed(&self, user: &User, request: &AccessRequest<'_>, db: u16, key: &[u8]) -> bool {
         match self.config.change_feed.all().iter().find(|feed| feed.has_stream(db, key)) {
             Some(feed) => user.allows_with_patterns(request, &feed.patterns()),

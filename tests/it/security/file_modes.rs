@@ -9,7 +9,8 @@ use std::process::Command;
 use crate::support::commands::{assert_replies, call, info};
 use crate::support::{Server, wait_until};
 
-/// Returns the modes of all files and directories in `dir`, except the log that the harness creates.
+/// Returns the modes of all files and directories in `dir`, except the log that the harness
+/// creates.
 fn modes(dir: &Path) -> BTreeMap<PathBuf, u32> {
     let mut found = BTreeMap::new();
     // A temporary file can vanish.

@@ -15,8 +15,8 @@ pub fn close_new_files_to_others() {
     umask(umask(Mode::RWXO) | Mode::RWXO);
 }
 
-/// Gives the file `new` the mode and the group of the file `old`, which it is going to replace. Does
-/// nothing if there is no such file.
+/// Gives the file `new` the mode and the group of the file `old`, which it is going to replace.
+/// Does nothing if there is no such file.
 pub fn inherit_mode(new: &Path, old: &Path) -> io::Result<()> {
     let Ok(old) = std::fs::metadata(old) else { return Ok(()) };
     let (present, mut mode) = (std::fs::metadata(new)?, old.mode() & 0o777);

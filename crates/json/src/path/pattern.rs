@@ -89,8 +89,8 @@ impl Regex {
 }
 
 impl Patterns {
-    /// An invalid expression is an error. In RFC 9535 it matches nothing, so that its negation selects
-    /// everything.
+    /// An invalid expression is an error. In RFC 9535 it matches nothing, so that its negation
+    /// selects everything.
     pub(super) fn is_match(
         &mut self,
         text: &[u8],
