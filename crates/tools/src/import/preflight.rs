@@ -1,5 +1,7 @@
 //! Finds out whether the source can move, without changing either side.
 
+use std::cell::Cell;
+
 use serde_json::json;
 use tsubame_base::sys::unix_ms;
 
@@ -63,12 +65,21 @@ pub(super) async fn run(
             losses
                 .add("the source denies BLESS GET, so its keys lose their protection".to_owned())?;
         }
-        let progress = report.progress("Checking keys", source.key_count().await?);
-        let survey = match Survey::read(side, losses, |count| progress.inc(count)).await {
+        let (total, listed) = (source.key_count().await?, Cell::new(0));
+        let progress = report.progress("Checking keys", total);
+        let advance = |count| {
+            listed.set(listed.get() + count);
+            progress.inc(count);
+        };
+        let survey = match Survey::read(side, losses, advance).await {
             Ok((survey, ())) => survey,
             Err(error) => return source.check_unchanged().await.and(Err(error)),
         };
         progress.finish();
+        if side.may_hide_keys && listed.get() < total {
+            let count = total - listed.get();
+            losses.add(format!("the source hides {count} key(s) from a user without %R~*"))?;
+        }
         survey.report(report);
         if let Some(target) = target.filter(|_| !args.skip_memory_check) {
             let shortages = survey.check_space(report, target).await?;

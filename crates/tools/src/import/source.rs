@@ -46,6 +46,8 @@ pub(super) struct SourceSide {
     pub(super) deployment: Deployment,
     pub(super) can_dump: bool,
     can_measure: bool,
+    /// The source is Tsubame, which lists only the keys that the user may read, and some are denied.
+    pub(super) may_hide_keys: bool,
     /// The source has `BLESS`, and the user may run it.
     pub(super) has_flags: bool,
     /// `PEXPIRETIME` is available. Otherwise, expiry times come from `PTTL` and the tool's clock.
@@ -128,7 +130,10 @@ impl SourceSide {
             Some(reply) if has_feature || reply.starts_with("NOPERM") => TtlAccess::Denied,
             Some(_) => TtlAccess::Unsupported,
         };
+        let is_denied = |error: &tsubame_client::Error| matches!(error, tsubame_client::Error::Server(reply) if reply.code() == "NOPERM");
         Ok(Self {
+            may_hide_keys: is_tsubame
+                && client.cmd("TYPE").arg(&key).await.is_err_and(|error| is_denied(&error)),
             can_dump: refusal("DUMP", &[]).await?.is_none(),
             has_flags: (is_at_least("redis_version", [8, 11])
                 || !info.text("tsubame_version").is_empty())

@@ -16,8 +16,10 @@ fn keys_that_cannot_be_copied_are_named_before_any_write() {
     let source = Server::start(&["--rdbcompression", "no"]);
     let target = Server::start(&["--proto-max-bulk-len", "1mb"]);
     write(&source, &["SET app:fine 1", "SET secret 1", "SETRANGE app:long 1100000 x"]);
+    // With the selector, the source lists every key, as Redis does.
     for rules in ["resetkeys ~app:*", "resetkeys ~app:* -dump"] {
         restrict(&source, rules);
+        source.client().call(&["ACL", "SETUSER", "importer", "(+scan ~*)"]);
         write(&target, &["FLUSHALL"]);
         let report = fail(&target, &source, USER, "2 key(s) cannot be copied exactly");
         assert_eq!(lost_keys(&report), ["app:long", "secret"]);
@@ -28,6 +30,18 @@ fn keys_that_cannot_be_copied_are_named_before_any_write() {
     let report = succeed(&target, &source, &format!("{USER} --accept-losses --replace"));
     assert_eq!(lost_keys(&report), ["app:long", "secret"]);
     assert_eq!(call_node(&target, "MGET app:fine secret app:long"), r#"["1", "kept", $-1]"#);
+}
+
+#[test]
+fn keys_that_a_tsubame_source_hides_from_the_user_are_a_loss() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    write(&source, &["SET app:fine 1", "SET secret 1"]);
+    restrict(&source, "resetkeys ~app:*");
+    fail(&target, &source, USER, "the source hides 1 key(s)");
+    assert_eq!(call_node(&target, "DBSIZE"), ":0");
+    write(&target, &["SET secret kept"]);
+    succeed(&target, &source, &format!("{USER} --accept-losses --replace"));
+    assert_eq!(call_node(&target, "MGET app:fine secret"), r#"["1", "kept"]"#);
 }
 
 #[test]
