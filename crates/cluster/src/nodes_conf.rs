@@ -28,6 +28,7 @@ use tsubame_base::text;
 use super::message::NodeFlags;
 use super::node::Address;
 use super::settings::{BUS_PORT_OFFSET, ClientAnnounce};
+use super::state::SiteRole;
 use super::{NodeId, SLOTS, SlotSet};
 
 /// An error in opening or parsing the file. The messages match Valkey's log.
@@ -65,6 +66,7 @@ pub struct NodesConf {
     pub removed: Vec<NodeId>,
     /// The former addresses of the nodes at which other nodes have answered.
     pub lost_addresses: Vec<(NodeId, Address)>,
+    pub site_role: Option<SiteRole>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -181,6 +183,9 @@ impl NodesConf {
         for (id, Address { ip, port, bus_port, .. }) in &self.lost_addresses {
             out.push_str(&format!(" lostAddress {id}={ip}:{port}@{bus_port}"));
         }
+        if let Some(role) = self.site_role {
+            out.push_str(&format!(" siteRole {}", role.name()));
+        }
         out.push('\n');
         out
     }
@@ -244,6 +249,8 @@ impl NodesConf {
                 let (id, address) = pair[1].split_once('=').filter(|it| !it.1.contains(','))?;
                 self.lost_addresses
                     .push((NodeId::parse(id.as_bytes())?, parse_address(address)?.0));
+            } else if pair[0].eq_ignore_ascii_case("siteRole") {
+                self.site_role = Some(SiteRole::parse(pair[1].as_bytes())?);
             } else {
                 tracing::info!("Skipping unknown cluster config variable '{}'", pair[0]);
             }

@@ -13,6 +13,11 @@ pub struct ShardZones {
     pub replicas: Vec<String>,
 }
 
+/// Returns `true` if `zone` is known, and is not `other`.
+pub fn is_other_zone(zone: &str, other: &str) -> bool {
+    !zone.is_empty() && zone != other
+}
+
 /// Takes the zone of each vote. Returns a zone with at least half of them, and its number of votes.
 pub fn find_majority<'a>(votes: &[&'a str]) -> Option<(&'a str, usize)> {
     count(votes).into_iter().find(|(_, count)| *count > votes_max(votes.len()))

@@ -37,7 +37,7 @@ use super::handle::ClusterHandle;
 use super::message::Message;
 use super::node::LinkId;
 use super::settings::{ClusterSettings, Millis};
-use super::state::{Output, ReplState, ReplicaLink, TICK};
+use super::state::{Output, ReplState, ReplicaLink, SiteRole, TICK};
 use tsubame_transport::stream::Stream;
 use tsubame_transport::ticker::Ticker;
 use tsubame_transport::tls::TlsContext;
@@ -98,6 +98,9 @@ pub trait BusHost: Send + Sync + 'static {
     fn pause_writes(&self, timeout_ms: Millis);
 
     fn resume_writes(&self);
+
+    /// Sets `cluster-replica-no-failover` to match the role.
+    fn site_role_changed(&self, role: SiteRole);
 
     /// Takes an inbound RPC connection. Must not access the cluster state before it returns.
     fn accept_rpc(&self, stream: RpcStream);
@@ -292,6 +295,7 @@ impl Bus {
             }
             Output::PauseWrites { timeout_ms } => self.host.pause_writes(timeout_ms),
             Output::ResumeWrites => self.host.resume_writes(),
+            Output::SiteRoleChanged(role) => self.host.site_role_changed(role),
         }
     }
 

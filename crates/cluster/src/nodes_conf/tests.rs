@@ -173,6 +173,7 @@ proptest! {
         [last_vote_epoch, shutdown_offset, recovery_offset] in any::<[Option<u64>; 3]>(),
         lost_slots in any_slots(),
         removed in prop::collection::vec(any_id(), 0..3),
+        site_role in prop::sample::select(&[None, Some(SiteRole::Active), Some(SiteRole::Standby)][..]),
     ) {
         nodes[0].flags.set(NodeFlags::MYSELF, true);
         // A lost address is compared only by its IP address and its bus port.
@@ -186,6 +187,7 @@ proptest! {
             recovery_offset,
             lost_slots,
             removed,
+            site_role,
         };
         let text = text::normalize_to_string(conf.to_text().as_bytes())?;
         prop_assert_eq!(NodesConf::parse_lines(&text)?, conf);

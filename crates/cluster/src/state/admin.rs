@@ -496,6 +496,7 @@ impl Cluster {
         }
         self.blacklist.clear();
         self.removed.clear();
+        self.site_role = None;
         if hard {
             self.current_epoch = 0;
             self.votes = super::vote::VoteState::default();

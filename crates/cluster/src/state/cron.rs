@@ -51,6 +51,7 @@ impl Cluster {
         }
         self.ping_shard_peers();
         self.tick_in_sync();
+        self.log_times.record(now, self.repl.offset);
         self.check_vote_holdoff();
         self.resend_paused_offset();
         match self.is_managed() {

@@ -302,7 +302,8 @@ impl Cluster {
         let primary = self.myself().replica_of.filter(|_| self.authority == Authority::Gossip)?;
         let has_failed =
             self.node(primary).has_flag(NodeFlags::FAIL) || self.replaces_restarted_primary();
-        (has_failed || self.is_manual_failover_ready()).then_some(primary)
+        let is_due = has_failed && self.now >= self.failover.held_until;
+        (is_due || self.is_manual_failover_ready()).then_some(primary)
     }
 
     /// Returns `true` if the primary must be replaced although it answers.

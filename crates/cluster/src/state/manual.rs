@@ -101,7 +101,7 @@ impl Cluster {
             }
             FailoverMode::Takeover => {
                 tracing::info!("Taking over the primary (user request).");
-                self.current_epoch = self.max_epoch() + 1;
+                self.current_epoch = self.takeover_epoch(primary);
                 self.promote(self.current_epoch);
             }
         }

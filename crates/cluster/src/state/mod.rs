@@ -30,6 +30,7 @@ mod health;
 mod in_sync;
 mod links;
 mod loading;
+mod log_times;
 mod manual;
 mod nodes;
 mod observer;
@@ -39,6 +40,7 @@ mod publish;
 mod receive;
 mod replacement;
 mod restart;
+mod site;
 mod slots;
 mod stats;
 #[cfg(test)]
@@ -59,6 +61,7 @@ pub use health::DownReason;
 pub use in_sync::ReplicaLink;
 pub use links::{Link, PUBLISH_OVERHEAD_BYTES, QUEUED_BYTES_MAX, QueueState};
 pub use manual::FailoverMode;
+pub use site::SiteRole;
 pub use stats::BusStats;
 
 use self::handoffs::{Handoffs, SlotHandoff};
@@ -109,6 +112,8 @@ pub enum Output {
         timeout_ms: Millis,
     },
     ResumeWrites,
+    /// The server must set `cluster-replica-no-failover` to match this role.
+    SiteRoleChanged(SiteRole),
 }
 
 /// Changes in the offset between the wall clock and the monotonic clock up to this are ignored.
@@ -193,6 +198,8 @@ struct FailoverState {
     promotion_epoch: Option<u64>,
     /// The last logged reason why this node cannot fail over.
     cant_failover_reason: Option<election::CantFailoverReason>,
+    /// No automatic election starts before this time.
+    held_until: Millis,
 }
 
 /// Counters and times that space out periodic work.
@@ -241,6 +248,8 @@ pub struct Cluster {
     primary: PrimaryState,
     data: DataState,
     placement: replacement::Placement,
+    site_role: Option<SiteRole>,
+    log_times: log_times::LogTimes,
     /// See [`Cluster::former_cluster`].
     observer: Option<Box<Cluster>>,
     pub(crate) is_observer: bool,
@@ -314,6 +323,8 @@ impl Cluster {
             primary: PrimaryState::default(),
             data: DataState::default(),
             placement: replacement::Placement::default(),
+            site_role: None,
+            log_times: log_times::LogTimes::default(),
             observer: None,
             is_observer: false,
             pacing: Pacing::default(),
@@ -481,6 +492,10 @@ impl Cluster {
             return;
         }
         let previous = std::mem::replace(&mut self.settings, settings);
+        if previous.replica_no_failover != self.settings.replica_no_failover {
+            self.drop_contradicted_site_role();
+            self.deferred.broadcast_pong = true;
+        }
         self.apply_announce_settings(Some(&previous));
         self.request_state_update();
     }

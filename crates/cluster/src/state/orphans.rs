@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use crate::message::NodeFlags;
-use crate::node::NodeKey;
+use crate::node::{Node, NodeKey};
 use crate::settings::Millis;
 
 /// How long a primary must be orphaned before a replica migrates to it. After a failover, its
@@ -15,6 +15,7 @@ impl Cluster {
         let now = self.now;
         let can_be_spared = self.myself().replica_of.is_some_and(|primary| {
             self.count_working_replicas(primary) > self.settings.migration_barrier
+                && !self.is_in_standby_site(self.myself())
         });
         // Most nodes have no reason to look at every shard.
         if !std::mem::replace(&mut self.pacing.tracks_orphans, can_be_spared) && !can_be_spared {
@@ -56,13 +57,17 @@ impl Cluster {
         }
         let largest_primaries =
             self.nodes.keys().filter(|key| self.count_working_replicas(**key) == max_replicas);
-        let candidates = largest_primaries.flat_map(|key| &self.node(*key).replicas);
-        candidates.map(|key| self.node(*key).id).min() == Some(self.myself().id)
+        let candidates = largest_primaries.flat_map(|key| self.local_replicas(*key));
+        candidates.map(|node| node.id).min() == Some(self.myself().id)
     }
 
     fn count_working_replicas(&self, primary: NodeKey) -> usize {
-        let failing = NodeFlags::FAIL.union(NodeFlags::PFAIL);
-        let replicas = &self.node(primary).replicas;
-        replicas.iter().filter(|key| !self.node(**key).has_flag(failing)).count()
+        self.local_replicas(primary).filter(|node| !node.is_failing()).count()
+    }
+
+    /// A replica of the standby site cannot replace another one, and must stay with its shard.
+    fn local_replicas(&self, primary: NodeKey) -> impl Iterator<Item = &Node> {
+        let replicas = self.node(primary).replicas.iter().map(|key| self.node(*key));
+        replicas.filter(|node| !self.is_in_standby_site(node))
     }
 }

@@ -33,6 +33,7 @@ impl Cluster {
         let mut cluster = Cluster::empty(settings, seed, now);
         cluster.current_epoch = conf.current_epoch;
         cluster.removed.clone_from(&conf.removed);
+        cluster.site_role = conf.site_role;
         for saved in &conf.nodes {
             let key = cluster.load_node(saved);
             if saved.flags.intersects(NodeFlags::MYSELF) {
@@ -69,6 +70,7 @@ impl Cluster {
         node.fail_time = if saved.flags.intersects(NodeFlags::FAIL) { now } else { 0 };
         let replica = saved.flags.intersects(NodeFlags::REPLICA) && saved.replica_of.is_some();
         node.config_epoch = if replica { 0 } else { saved.config_epoch };
+        node.is_passive_replica = replica && saved.flags.intersects(NodeFlags::NOFAILOVER);
         let key = self.insert_node(node);
         for slot in saved.slots.iter() {
             self.add_slot(key, slot);
@@ -142,6 +144,7 @@ impl Cluster {
             recovery_offset,
             lost_slots,
             removed: self.removed.clone(),
+            site_role: self.site_role,
             lost_addresses: (self.nodes.values().filter(|node| node.has_flag(NodeFlags::NOADDR)))
                 .filter_map(|node| Some((node.id, *node.lost_address.clone()?)))
                 .collect(),

@@ -217,7 +217,7 @@ impl Cluster {
             node.config_epoch = header.config_epoch;
             self.request_save(true);
         }
-        self.current_epoch = self.current_epoch.max(header.current_epoch);
+        self.adopt_epoch(header.current_epoch);
         self.record_in_sync_flags(sender, header);
         self.record_paused_offset(sender, header);
         self.check_primary_offset(sender, link, header);
@@ -250,9 +250,8 @@ impl Cluster {
             return;
         }
         if let Some(sender) = sender {
-            let nofailover = header.flags.intersects(NodeFlags::NOFAILOVER);
-            let node = self.node_mut(sender);
-            node.flags.set(NodeFlags::NOFAILOVER, nofailover);
+            self.record_no_failover(sender, header);
+            let node = self.node(sender);
             if heartbeat_kind == HeartbeatKind::Ping && !node.has_flag(NodeFlags::HANDSHAKE) {
                 self.update_address(sender, link, header);
             }

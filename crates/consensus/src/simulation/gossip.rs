@@ -54,6 +54,7 @@ impl Gossip {
                 Output::RoleChanged => server.role_changed(),
                 Output::PauseWrites { timeout_ms } => server.pause_writes(timeout_ms),
                 Output::ResumeWrites => server.resume_writes(),
+                Output::SiteRoleChanged(role) => server.site_role_changed(role),
                 Output::Publish { .. }
                 | Output::AwaitedReplicasChanged
                 | Output::SlotsLost(_)

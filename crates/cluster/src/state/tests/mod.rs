@@ -11,6 +11,7 @@ mod healing;
 mod in_sync;
 mod restart;
 mod simulation;
+mod site;
 mod writes;
 
 use simulation::Simulation;

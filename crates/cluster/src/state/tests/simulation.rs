@@ -437,6 +437,9 @@ impl Simulation {
                 Output::AwaitedReplicasChanged => self.update_awaited(node),
                 Output::PauseWrites { .. } => self.schedule(1, Event::WritesPaused(node)),
                 Output::ResumeWrites => self.nodes[node].writes_paused = false,
+                Output::SiteRoleChanged(role) => {
+                    self.change_settings(node, |it| it.replica_no_failover = role.agrees_with(true))
+                }
             }
         }
         self.serial += 1;
