@@ -71,8 +71,11 @@ pub fn prepare(config: &Config) -> Result<Option<PreparedNode>, ClusterStartErro
             false => Ok(None),
         };
     }
+    let (file, mut conf) = NodesFile::open(&path)?;
+    if let Some(conf) = conf.as_mut().filter(|_| !config.is_group()) {
+        super::site::restore_role(config, conf);
+    }
     let settings = Arc::new(settings(config));
-    let (file, conf) = NodesFile::open(&path)?;
     let port = bus_port(config)?;
     let (seed, now) = (rand::random(), monotonic_ms());
     let cluster = match &conf {
@@ -348,6 +351,10 @@ impl BusHost for Host {
             Ok(())
         };
         on_worker(&self.server, move |executor| executor.with_barrier(hold).flatten());
+    }
+
+    fn site_role_changed(&self, role: tsubame_cluster::state::SiteRole) {
+        super::site::apply_role(&self.server.config, role);
     }
 
     fn accept_rpc(&self, stream: RpcStream) {

@@ -9,3 +9,4 @@ mod join;
 pub mod rebind;
 pub mod shared_config;
 pub mod shutdown;
+pub mod site;

@@ -450,6 +450,10 @@ impl BusHost for Server {
             .with_deferred_save(|cluster, now| cluster.on_writes_paused(now, self.log_end()));
     }
 
+    fn site_role_changed(&self, _: tsubame_cluster::state::SiteRole) {
+        unreachable!("the simulated nodes have no zones");
+    }
+
     fn resume_writes(&self) {
         self.data.lock().paused_until_ms = 0;
     }
