@@ -65,6 +65,8 @@ pub(crate) enum Link {
     Busy,
     /// Online, but the node could not take over.
     Sick,
+    /// Online, and the node is in the standby site.
+    Standby,
     Offline,
     /// The node has reported another incarnation.
     Gone,
@@ -222,11 +224,19 @@ impl Term {
                 failed.insert(*member);
             }
         }
-        self.review_stalls((now_ms, timeout_ms), &mut failed, link_of);
-        let has_failure = !failed.is_disjoint(&self.awaited);
+        self.review_stalls((now_ms, timeout_ms), &mut failed, &link_of);
+        let mut has_failure = !failed.is_disjoint(&self.awaited);
         let (mut members, needs_copies) =
             (BTreeSet::from([self.record.primary.member]), !self.has_enough_copies());
-        for (member, progress) in self.replicas.iter().filter(|it| !failed.contains(it.0)) {
+        let mut working = Vec::from_iter(self.replicas.iter().filter(|it| !failed.contains(it.0)));
+        // The standby site supplies only the copies that are missing without it.
+        let is_standby = |member| link_of(member) == Link::Standby;
+        working.sort_by_key(|it| (is_standby(it.0), !self.record.members.contains(it.0)));
+        for (member, progress) in working {
+            if is_standby(member) && members.len() >= self.copies_min {
+                has_failure |= self.awaited.contains(member);
+                continue;
+            }
             let stalls = self.stalls.get(&member.node);
             let is_fit = |lag_ms| {
                 lag_ms <= timeout_ms / 2

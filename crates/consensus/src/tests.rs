@@ -139,6 +139,27 @@ fn commits_wait_for_joining_and_leaving_replicas_until_the_outcome_is_known() {
 }
 
 #[test]
+fn standby_is_a_member_only_while_the_shard_lacks_copies() {
+    let metadata = &mut cluster();
+    let term = &mut term(metadata);
+    let mut review = |link_of_b, expected: Option<&str>| {
+        ack(term, "bc", 200);
+        "bc".chars().for_each(|name| term.record_promise(member(name), 0, 1000));
+        let link = |it: &Member| if *it == member('b') { link_of_b } else { Link::Standby };
+        assert_eq!(term.review_members((0, 2000), 200, link), expected.map(members));
+        if let Some(names) = expected {
+            assert!(update(metadata, 's', Update::SetMembers(members(names))));
+            term.update(&metadata.shards[&id('s')], 2);
+        }
+    };
+    review(Link::Online, Some("ab"));
+    review(Link::Online, None);
+    review(Link::Gone, Some("ac"));
+    review(Link::Online, Some("ab"));
+    assert_eq!(ack(term, "b", 300), 300);
+}
+
+#[test]
 fn primary_with_eligible_replicas_needs_a_lease_from_the_voters() {
     let metadata = &mut cluster();
     let term = &mut term(metadata);

@@ -6,6 +6,7 @@ import { Card, html } from './dom.js'
 const STATES = {
   serving: ['strong'],
   'in-sync': ['strong'],
+  standby: [''],
   'too-few-copies': ['bad', 'refuses writes, because too few replicas are in sync'],
   waiting: ['bad', 'is waiting for a replica or for the voters'],
   down: ['bad', 'has restarted, and no primary has been elected since'],

@@ -41,7 +41,8 @@ fn has_misplaced_voters(cluster: &ClusterHandle, ids: &str) -> bool {
     cluster.with(|cluster, _| {
         let nodes = || cluster.nodes().map(|(_, node)| node);
         let voters: Vec<_> = nodes().filter(|it| ids.contains(it.id.as_str())).map(zone).collect();
-        let working: Vec<_> = nodes().filter(|it| !it.is_failing()).map(zone).collect();
+        let may_vote = |it: &&Node| !it.is_failing() && !cluster.is_in_standby_site(it);
+        let working: Vec<_> = nodes().filter(may_vote).map(zone).collect();
         find_majority(&voters).is_some() && can_spread_voters(voters.len(), &working)
     })
 }

@@ -29,7 +29,13 @@ pub(super) static CLUSTER_CONSISTENCY: CommandSpec = CommandSpec {
             Arg::integer("count").token("COPIES"),
             Arg::string("node-id").token("VOTERS").multiple(),
             Arg::pure_token("accept-loss", "ACCEPT-LOSS"),
-            Arg::pure_token("reset-voters", "RESET-VOTERS"),
+            Arg::block(
+                "reset",
+                &[
+                    Arg::pure_token("reset-voters", "RESET-VOTERS"),
+                    Arg::pure_token("keep-failed", "KEEP-FAILED").optional(),
+                ],
+            ),
             Arg::integer("slot-bound").token("ADDSLOTSRANGE").multiple(),
             Arg::pure_token("reset-clock", "RESET-CLOCK"),
         ],
@@ -64,7 +70,10 @@ fn parse(server: &Server, args: &Args<'_>) -> Result<Operation, CommandError> {
         (b"strong", 3) => Operation::Enable,
         (b"async", 3) => Operation::Disable,
         (b"accept-loss", 3) => Operation::AcceptLoss,
-        (b"reset-voters", 3) => Operation::ResetVoters,
+        (b"reset-voters", 3) => Operation::ResetVoters { keeps_failed: false },
+        (b"reset-voters", 4) if args.is(3, "keep-failed") => {
+            Operation::ResetVoters { keeps_failed: true }
+        }
         (b"reset-clock", 3) => Operation::ResetClock,
         (b"addslotsrange", len) if len > 3 && !len.is_multiple_of(2) => {
             let slot = |index| {

@@ -29,10 +29,10 @@ impl Consensus {
 
     /// Fails with the reason if stopping another node could now stop the shard because of this one.
     pub fn check_ready(&self) -> Result<(), &'static str> {
-        use ShardState::{Eligible, InSync, Serving, TooFewCopies, Waiting};
+        use ShardState::{Eligible, InSync, Serving, Standby, TooFewCopies, Waiting};
         let state = self.state.lock();
         match (self.shard_state(&state), state.has_been_ready) {
-            (Serving | TooFewCopies | Waiting | InSync | Eligible, true) => Ok(()),
+            (Serving | TooFewCopies | Waiting | InSync | Eligible, true) | (Standby, _) => Ok(()),
             (Serving | TooFewCopies | Waiting | InSync, _) if !self.lacks_vote(&state) => Ok(()),
             (Serving | TooFewCopies | Waiting | InSync, _) => Err("has not taken over its vote\n"),
             _ => Err("not in the in-sync set\n"),
@@ -60,7 +60,8 @@ impl Consensus {
             _ => {}
         }
         state.has_been_ready = state.has_been_ready
-            || state.is_member() && state.unconfirmed.is_none() && !self.lacks_vote(state);
+            || state.is_member() && state.unconfirmed.is_none() && !self.lacks_vote(state)
+            || self.shard_state(state) == ShardState::Standby;
         self.review_outage(state, now_ms);
     }
 

@@ -3,7 +3,7 @@
 //! Each node sends them to the other nodes of its shard, and probes their client ports. A voter
 //! also sends them to the other voters, and the leader to all nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -154,13 +154,20 @@ impl Consensus {
 
     /// Returns the status of every node, including this one. Fails if a node does not answer.
     pub(super) async fn survey(self: &Arc<Self>) -> Result<Vec<Status>, ConsensusError> {
+        self.survey_except(&BTreeSet::new()).await
+    }
+
+    pub(super) async fn survey_except(
+        self: &Arc<Self>,
+        skipped: &BTreeSet<NodeId>,
+    ) -> Result<Vec<Status>, ConsensusError> {
         self.refresh_view();
         let nodes: Vec<NodeId> = {
             let nodes = &self.state.lock().view.nodes;
             if let Some((id, _)) = nodes.iter().find(|(_, node)| node.is_foreign) {
                 return Err(ConsensusError::Foreign(*id));
             }
-            nodes.keys().copied().collect()
+            nodes.keys().copied().filter(|node| !skipped.contains(node)).collect()
         };
         try_join_all(nodes.into_iter().map(|node| self.send_heartbeat(node))).await
     }

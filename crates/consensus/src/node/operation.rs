@@ -11,6 +11,7 @@ use super::Consensus;
 use super::group::OPERATION_TIMEOUT;
 use super::leader::Topology;
 use super::service::TICK;
+use super::voters::needless_standby;
 use crate::ConsensusError::{self, Conflict, NoQuorum, NotStrong, Refused};
 use crate::clock::ShardClock;
 use crate::env::monotonic_ms;
@@ -29,8 +30,11 @@ pub enum Operation {
     SetVoters(BTreeSet<NodeId>),
     /// Makes this node the primary of a shard that has no complete copy left.
     AcceptLoss,
-    /// Starts a new Raft log after the permanent loss of a majority of the voters.
-    ResetVoters,
+    /// Starts a new Raft log after the permanent loss of a majority of the voters. With
+    /// `keeps_failed`, the nodes that are unreachable need not be forgotten, and may return.
+    ResetVoters {
+        keeps_failed: bool,
+    },
     /// Gives this primary slots of shards whose nodes have all been forgotten, without their keys.
     AddSlots(Box<SlotSet>),
     /// Makes the system clock of this primary the clock of its shard.
@@ -113,7 +117,7 @@ impl Consensus {
             }
             Operation::SetVoters(nodes) => self.replace_voters(nodes).await,
             Operation::AcceptLoss => self.accept_loss().await,
-            Operation::ResetVoters => self.reset_voters().await,
+            Operation::ResetVoters { keeps_failed } => self.reset_voters(keeps_failed).await,
             Operation::AddSlots(slots) => self.add_slots(*slots).await,
             Operation::ResetClock => {
                 self.active_term().ok_or(ConsensusError::NotPrimary)?;
@@ -145,7 +149,7 @@ impl Consensus {
         };
         // The survey may find newer metadata.
         if is_abandoned() && self.survey().await.map(|_| is_abandoned())? {
-            self.reset_voters().await?;
+            self.reset_voters(false).await?;
         }
         Ok(())
     }
@@ -244,6 +248,11 @@ impl Consensus {
                 "The voters must be three or five different nodes",
             ));
         }
+        if let Some(node) = needless_standby(&self.state.lock(), &nodes) {
+            return Err(Refused(format!(
+                "Node {node} is in the standby site, which does not vote"
+            )));
+        }
         self.join_or_restart_group().await?;
         let request = Request::SetVoters(nodes.clone());
         self.call::<()>(self.await_leader().await?, request, OPERATION_TIMEOUT).await?;
@@ -309,10 +318,14 @@ impl Consensus {
         }
     }
 
-    async fn reset_voters(self: &Arc<Self>) -> Result<(), ConsensusError> {
+    async fn reset_voters(self: &Arc<Self>, keeps_failed: bool) -> Result<(), ConsensusError> {
         self.metadata().ok_or(NotStrong)?;
+        let skipped = self.cluster.read(|cluster| {
+            let failed = cluster.nodes().filter(|(_, node)| keeps_failed && node.is_failing());
+            failed.map(|(_, node)| node.id).collect()
+        });
         // This adopts the newest metadata that any node has.
-        let statuses = self.survey().await.map_err(|error| {
+        let statuses = self.survey_except(&skipped).await.map_err(|error| {
             Refused(format!("{error}. Remove the nodes that are lost with CLUSTER FORGET first."))
         })?;
         let mut first = Metadata::clone(&*self.metadata().ok_or(Conflict)?);

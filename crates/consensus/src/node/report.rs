@@ -59,6 +59,8 @@ pub enum ShardState {
     Unconfirmed,
     /// A former member that has all committed writes, because the shard cannot commit.
     Eligible,
+    /// A replica of the standby site that receives the stream, and that commits do not wait for.
+    Standby,
     OutOfSync,
 }
 
@@ -105,12 +107,15 @@ impl Consensus {
     pub(super) fn shard_state(&self, state: &State) -> ShardState {
         let Some(record) = state.record() else { return ShardState::None };
         let has_all_writes = state.member().is_some_and(|me| record.has_all_writes(&me));
+        let is_standby =
+            state.view.is_in_standby_site(&state.view.me) && state.view.repl.is_streaming;
         match state.active_term() {
             Some(term) if !term.has_enough_copies() => ShardState::TooFewCopies,
             Some(_) if self.admission() == Admission::Run => ShardState::Serving,
             Some(_) => ShardState::Waiting,
             None if state.won_term().is_some() => ShardState::Waiting,
             None if record.primary.member.node == state.view.me => ShardState::Down,
+            None if !has_all_writes && is_standby => ShardState::Standby,
             None if !has_all_writes => ShardState::OutOfSync,
             None if state.unconfirmed.is_some() => ShardState::Unconfirmed,
             None if state.is_member() => ShardState::InSync,
@@ -130,6 +135,7 @@ impl ShardState {
             Self::InSync => "in-sync",
             Self::Unconfirmed => "unconfirmed",
             Self::Eligible => "eligible",
+            Self::Standby => "standby",
             Self::OutOfSync => "out-of-sync",
         }
     }

@@ -282,6 +282,11 @@ impl Consensus {
                 Some((status, _)) if status.has_replaced(member) => Link::Gone,
                 _ if !online.contains(&member.node) => Link::Offline,
                 _ if health.is_sicker(&member.node) => Link::Sick,
+                Some((status, _))
+                    if view.is_in_standby_site(&member.node) && !status.is_taking_over =>
+                {
+                    Link::Standby
+                }
                 Some((status, _)) if status.has_long_command => Link::Busy,
                 _ => Link::Online,
             };

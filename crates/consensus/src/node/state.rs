@@ -120,6 +120,7 @@ pub(super) struct NodeView {
     pub(super) zone: String,
     pub(super) has_failed: bool,
     pub(super) is_foreign: bool,
+    pub(super) is_in_standby_site: bool,
 }
 
 impl View {
@@ -132,6 +133,7 @@ impl View {
                 zone: node.announce.availability_zone.clone(),
                 has_failed: node.has_flag(NodeFlags::FAIL),
                 is_foreign: node.is_foreign,
+                is_in_standby_site: cluster.is_in_standby_site(node),
             };
             (node.id, view)
         });
@@ -151,6 +153,10 @@ impl View {
             nodes: nodes.collect(),
             node_count: cluster.nodes().count(),
         }
+    }
+
+    pub(super) fn is_in_standby_site(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|it| it.is_in_standby_site)
     }
 }
 

@@ -118,6 +118,12 @@ impl Consensus {
         }
         let counts = [self.voters_needed(metadata), VOTERS_MIN].map(|it| it.max(count));
         let added = counts.into_iter().find_map(|count| choose(state, nodes.clone(), count))?;
+        if added.is_empty()
+            && let Some((kept, added)) = relieve_standby_site(state, &nodes)
+        {
+            voters.retain(|voter| kept.contains(&voter.node));
+            return Some(added);
+        }
         if !added.is_empty() || !self.replaces_voters(state) || metadata.mode != Mode::Strong {
             return Some(added).filter(|it| !it.is_empty());
         }
@@ -137,6 +143,31 @@ impl Consensus {
     }
 }
 
+/// Returns a node of the standby site among `voters`, if the other nodes suffice as voters.
+pub(super) fn needless_standby(state: &State, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
+    let standby = voters.iter().copied().find(|it| state.view.is_in_standby_site(it));
+    standby.filter(|_| !needs_standby_site(state))
+}
+
+fn needs_standby_site(state: &State) -> bool {
+    state.view.nodes.values().filter(|it| !it.is_in_standby_site).count() < VOTERS_MIN
+}
+
+/// Plans a step that takes votes from the standby site. Returns the voters to keep and to add.
+fn relieve_standby_site(state: &State, voters: &[NodeId]) -> Option<(Vec<NodeId>, Vec<NodeId>)> {
+    let is_standby = |node: &NodeId| state.view.is_in_standby_site(node);
+    let mut kept = voters.to_vec();
+    kept.remove(voters.iter().position(is_standby)?);
+    match choose(state, kept.clone(), voters.len()).filter(|it| !it.iter().any(is_standby)) {
+        Some(added) => Some((kept, added)),
+        // Five voters become three.
+        None => {
+            kept.retain(|it| !is_standby(it) && state.is_working(it));
+            Some((kept.get(..VOTERS_MIN)?.to_vec(), Vec::new()))
+        }
+    }
+}
+
 fn is_lost(state: &State, voter: &Member) -> bool {
     let answer = state.answers.get(&voter.node);
     !state.view.nodes.contains_key(&voter.node)
@@ -151,11 +182,13 @@ fn is_lost(state: &State, voter: &Member) -> bool {
 /// Chooses the nodes that extend `voters` to `count`, from different zones, hosts and shards if
 /// possible. Returns `None` if too few nodes are working.
 fn choose(state: &State, mut voters: Vec<NodeId>, count: usize) -> Option<Vec<NodeId>> {
-    let kept = voters.len();
+    let (kept, is_standby) = (voters.len(), |node: &NodeId| state.view.is_in_standby_site(node));
+    let may_use_standby = count == VOTERS_MIN && needs_standby_site(state);
     while voters.len() < count {
-        let spares =
-            state.view.nodes.keys().filter(|it| !voters.contains(it) && state.is_working(it));
-        voters.push(*spares.min_by_key(|it| overlap(state, voters.iter(), it))?);
+        let spares = state.view.nodes.keys().filter(|it| {
+            !voters.contains(it) && state.is_working(it) && (may_use_standby || !is_standby(it))
+        });
+        voters.push(*spares.min_by_key(|it| (is_standby(it), overlap(state, voters.iter(), it)))?);
     }
     Some(voters.split_off(kept))
 }
