@@ -262,6 +262,7 @@ const UNTYPED: &[(&str, &str)] = &[
     ("RESET", "changes a shared connection"),
     ("RESTORE-ASKING", "internal to servers"),
     ("DUMP-DIGEST", "internal to servers"),
+    ("CLUSTER SITE", "used by the cluster tool"),
     ("CLUSTER SLOT-MEMORY", "used by the cluster tool"),
     ("DUMP-PIECES", "internal to servers"),
     ("RESTORE-PIECES", "internal to servers"),

@@ -24,6 +24,7 @@ const NOT_IN_VALKEY: &[(&str, &str)] = &[
     ("cluster|members", "Tsubame"),
     ("cluster|migration", "Redis 8.4"),
     ("cluster|share", "Tsubame"),
+    ("cluster|site", "Tsubame"),
     ("cluster|slot-memory", "Tsubame"),
     ("cluster|unshare", "Tsubame"),
     ("bless", "Redis 8.12"),

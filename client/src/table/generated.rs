@@ -163,6 +163,7 @@ pub(crate) mod commands {
     pub(crate) static CLUSTER_SETSLOT: CommandInfo = CommandInfo { name: "CLUSTER SETSLOT", encoded: b"$7\r\nCLUSTER\r\n$7\r\nSETSLOT\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SHARDS: CommandInfo = CommandInfo { name: "CLUSTER SHARDS", encoded: b"$7\r\nCLUSTER\r\n$6\r\nSHARDS\r\n", words: 2, arity: 2, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SHARE: CommandInfo = CommandInfo { name: "CLUSTER SHARE", encoded: b"$7\r\nCLUSTER\r\n$5\r\nSHARE\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
+    pub(crate) static CLUSTER_SITE: CommandInfo = CommandInfo { name: "CLUSTER SITE", encoded: b"$7\r\nCLUSTER\r\n$4\r\nSITE\r\n", words: 2, arity: -3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SLAVES: CommandInfo = CommandInfo { name: "CLUSTER SLAVES", encoded: b"$7\r\nCLUSTER\r\n$6\r\nSLAVES\r\n", words: 2, arity: 3, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SLOT_MEMORY: CommandInfo = CommandInfo { name: "CLUSTER SLOT-MEMORY", encoded: b"$7\r\nCLUSTER\r\n$11\r\nSLOT-MEMORY\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE, request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static CLUSTER_SLOT_STATS: CommandInfo = CommandInfo { name: "CLUSTER SLOT-STATS", encoded: b"$7\r\nCLUSTER\r\n$10\r\nSLOT-STATS\r\n", words: 2, arity: -4, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CHANGING), request: RequestPolicy::AllShards, response: ResponsePolicy::Default };
@@ -801,6 +802,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::CLUSTER_SETSLOT,
     &commands::CLUSTER_SHARDS,
     &commands::CLUSTER_SHARE,
+    &commands::CLUSTER_SITE,
     &commands::CLUSTER_SLAVES,
     &commands::CLUSTER_SLOT_MEMORY,
     &commands::CLUSTER_SLOT_STATS,

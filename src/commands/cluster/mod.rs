@@ -9,6 +9,7 @@ mod migration_task;
 mod scan;
 mod session;
 mod share;
+mod site;
 mod slot_memory;
 mod slots;
 mod slots_cache;
@@ -82,6 +83,7 @@ static CLUSTER: CommandSpec = CommandSpec {
         &slots::CLUSTER_SETSLOT,
         &topology::CLUSTER_SHARDS,
         &share::CLUSTER_SHARE,
+        &site::CLUSTER_SITE,
         &topology::CLUSTER_SLAVES,
         &slot_memory::CLUSTER_SLOT_MEMORY,
         &keys::CLUSTER_SLOT_STATS,

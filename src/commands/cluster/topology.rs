@@ -381,6 +381,8 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         "    Change the owner or the migration state of <slot>.",
         "SHARDS",
         "    List shards with their slots and nodes.",
+        "SITE (ACTIVE|STANDBY|LAG <offset>)",
+        "    Save the site of this node, or return for how many milliseconds its log has been longer.",
         "SLOT-MEMORY <first slot> <last slot> [SKIPDB <db> [<db> ...]]",
         "    Measure the memory of the keys in each slot of this shard.",
         "SLOT-STATS (SLOTSRANGE <first slot> <last slot>|ORDERBY <metric> [LIMIT <limit>] [ASC|DESC])",
