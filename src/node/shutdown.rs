@@ -149,7 +149,7 @@ pub fn check_shutdown(server: &Server) {
         }
         if !pending.has_successor || is_voting_primary(server) {
             return pending.are_writes_paused
-                && lagging_replicas(server) == 0
+                && lagging_replicas(server, pending.flags) == 0
                 && !try_failover(server, pending);
         }
         // The clients of a replication group are disconnected, and then look for the new primary.
@@ -223,7 +223,7 @@ pub fn shut_down(
 fn await_replicas(server: &Server) {
     if let Some(pending) = &mut *Shutdown::of(server).pending.lock() {
         pending.are_writes_paused = true;
-        if lagging_replicas(server) > 0 {
+        if lagging_replicas(server, pending.flags) > 0 {
             tracing::info!("Waiting for replicas before shutting down.");
             server.replication.request_acks();
         }
@@ -283,7 +283,7 @@ fn may_succeed(server: &Server, replica: &NodeId) -> bool {
 }
 
 /// Returns the number of replicas that have not acknowledged the whole log, and still could.
-fn lagging_replicas(server: &Server) -> usize {
+fn lagging_replicas(server: &Server, flags: ShutdownFlags) -> usize {
     let (end, report) = (server.engine.oplog.end(), server.strong().and_then(|it| it.report()));
     let is_disabled = |replica: &Replica| {
         let mut peers = report.iter().flat_map(|it| &it.peers);
@@ -291,7 +291,15 @@ fn lagging_replicas(server: &Server) -> usize {
             replica.node == Some(*node) && fault.is_some_and(|it| it.is_disabling())
         })
     };
-    server.replication.replicas().iter().filter(|it| it.acked() != end && !is_disabled(it)).count()
+    // Writes are paused until the failover, and the standby site gets the rest from the successor.
+    let is_standby = |replica: &Replica| {
+        let cluster = server.cluster.as_ref().filter(|_| flags.has(ShutdownFlags::FAILOVER));
+        cluster.zip(replica.node).is_some_and(|(cluster, id)| {
+            cluster.read(|it| it.find(&id).is_some_and(|key| it.is_in_standby_site(it.node(key))))
+        })
+    };
+    let is_lagging = |it: &Replica| it.acked() != end && !is_disabled(it) && !is_standby(it);
+    server.replication.replicas().iter().filter(|it| is_lagging(it)).count()
 }
 
 /// Implements `SHUTDOWN ABORT`. Returns `false` if no shutdown is pending or it is too late to
@@ -372,7 +380,7 @@ fn log_replica_lag(server: &Server) {
         );
     }
     if !replicas.is_empty() {
-        let count = replicas.len() - lagging_replicas(server).min(replicas.len());
+        let count = replicas.len().saturating_sub(lagging_replicas(server, ShutdownFlags(0)));
         tracing::info!("{count} of {} replicas are in sync when shutting down.", replicas.len());
     }
 }
