@@ -146,7 +146,8 @@ fn status_line_counts_a_replicated_key_once() {
     assert!(status.as_ref().is_some_and(|line| line.contains("| 1 keys")), "{status:?}");
 }
 
-/// Runs `--kill-one` until the killed node has rejoined, and returns the output.
+/// Runs `--kill-one` until the killed node has rejoined. Checks that no write is lost, and returns
+/// the output.
 fn kill_one(port: u16, options: &[&str]) -> String {
     let mut cluster = command(port, options)
         .args(["--kill-one", "--admin-port", "0"])
@@ -158,6 +159,7 @@ fn kill_one(port: u16, options: &[&str]) -> String {
     cluster.kill().expect("the process should be running");
     let errors = cluster.wait_with_output().expect("the process should exit").stderr;
     assert!(text.contains("is back"), "{text}{}", errors.escape_ascii());
+    assert!(text.contains("Lost 0 of ") && !text.contains("Lost 0 of 0 "), "{text}");
     text
 }
 
@@ -180,8 +182,6 @@ fn kill_one_finds_all_acknowledged_writes_with_strong_consistency() {
     let sentinel_port = free_ports(3).to_string();
     for options in [["--strong", "--nodes", "1"], ["--sentinel", "--sentinel-port", &sentinel_port]]
     {
-        let text = kill_one(free_ports(3), &options);
-        let words: Vec<_> = text.split_once("Found ").expect("a count").1.split(' ').collect();
-        assert!(words[0] == words[2] && words[0] != "0", "{text}");
+        kill_one(free_ports(3), &options);
     }
 }

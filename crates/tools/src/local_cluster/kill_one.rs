@@ -11,7 +11,7 @@ use super::{Connection, Error, Node, Options, START_TIMEOUT, print, start_node, 
 /// The time of writing before the primary is killed.
 const WRITE_TIME: Duration = Duration::from_millis(500);
 
-/// Reports the outage and the writes that have survived, and restarts the node.
+/// Reports the outage and the acknowledged writes that are lost, and restarts the node.
 pub(super) async fn run(options: &Options, nodes: &mut [Node], dir: &Path) -> io::Result<()> {
     // The hash tag selects the same shard in every run.
     let key = &format!("{{kill-one}}:{:016x}", rand::random::<u64>());
@@ -29,16 +29,17 @@ pub(super) async fn run(options: &Options, nodes: &mut [Node], dir: &Path) -> io
         }
     };
     _ = tokio::time::timeout(WRITE_TIME, write).await;
-    let (killed, acknowledged) = (Instant::now(), acknowledged.to_string());
+    let (killed, last_bit) = (Instant::now(), acknowledged.to_string());
     nodes[old].process.kill()?;
     nodes[old].process.wait()?;
     let (new, primary) = find_primary(nodes, key).await?;
     let (successor, seconds) = (nodes[new].port, killed.elapsed().as_secs_f64());
-    let found: i64 = primary.call("BITCOUNT", &[key, "0", &acknowledged, "BIT"]).await?;
+    let found: u64 = primary.call("BITCOUNT", &[key, "0", &last_bit, "BIT"]).await?;
     primary.call::<i64>("DEL", &[key]).await?;
     print(&format!(
         "Its replica on port {successor} took over after an outage of {seconds:.1} s.\n\
-         Found {found} of {acknowledged} acknowledged writes again.\n"
+         Lost {} of {acknowledged} acknowledged writes.\n",
+        acknowledged.saturating_sub(found)
     ));
     nodes[old] = start_node(options, dir, port, nodes[old].admin_port)?;
     wait_for("the old primary to rejoin as a replica", START_TIMEOUT, async || {
