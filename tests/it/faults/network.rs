@@ -22,7 +22,6 @@ use crate::support::free_port;
 pub(crate) const NODES: usize = 6;
 /// The party index that stands for all clients.
 pub(crate) const CLIENTS: usize = NODES;
-const PARTIES: usize = NODES + 1;
 
 /// Offset from a client port to its cluster bus port.
 const BUS_PORT_OFFSET: u16 = 10_000;
@@ -31,6 +30,9 @@ const BUS_PORT_OFFSET: u16 = 10_000;
 const SLOW_CHUNK_BYTES: usize = 4096;
 const SLOW_CHUNK_DELAY: Duration = Duration::from_millis(20);
 
+/// The least time that data takes on a distant link, in each direction.
+pub(crate) const DISTANT_DELAY: Duration = Duration::from_millis(50);
+
 /// The state of the link from one party to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkState {
@@ -38,26 +40,32 @@ pub(crate) enum LinkState {
     /// Data is held until the link opens again, as with packet loss.
     Held,
     Slow,
+    Distant,
     /// Connections are closed.
     Cut,
 }
 
-type LinkStates = [[LinkState; PARTIES]; PARTIES];
+/// By sender and receiver. The last party stands for all clients.
+type LinkStates = Vec<Vec<LinkState>>;
 
 pub(crate) struct Network {
     links: Sender<LinkStates>,
     /// The proxy ports, which the nodes announce.
-    pub(crate) ports: [u16; NODES],
+    pub(crate) ports: Vec<u16>,
     /// The ports on which the nodes really listen.
-    node_ports: Arc<[AtomicU16; NODES]>,
+    node_ports: Arc<[AtomicU16]>,
 }
 
 impl Network {
     pub(crate) fn start() -> Self {
-        let (links, links_rx) = channel([[LinkState::Open; PARTIES]; PARTIES]);
-        let node_ports: Arc<[AtomicU16; NODES]> = Arc::default();
+        Self::with_nodes(NODES)
+    }
+
+    pub(crate) fn with_nodes(count: usize) -> Self {
+        let (links, links_rx) = channel(vec![vec![LinkState::Open; count + 1]; count + 1]);
+        let node_ports: Arc<[AtomicU16]> = (0..count).map(|_| AtomicU16::new(0)).collect();
         let mut listeners = Vec::new();
-        let ports = std::array::from_fn(|node| {
+        let ports = (0..count).map(|node| {
             let port = free_port();
             for (port, offset) in [(port, 0), (port + BUS_PORT_OFFSET, BUS_PORT_OFFSET)] {
                 let listener = std::net::TcpListener::bind(("127.0.0.1", port));
@@ -67,6 +75,7 @@ impl Network {
             }
             port
         });
+        let ports = ports.collect();
         let backend_ports = node_ports.clone();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -80,7 +89,7 @@ impl Network {
                     tokio::task::spawn_local(async move {
                         while let Ok((socket, from)) = listener.accept().await {
                             let node_port = node_ports[node].load(Ordering::Relaxed) + offset;
-                            let ends = (party_index(from), node);
+                            let ends = (node_index(from).unwrap_or(count), node);
                             tokio::task::spawn_local(proxy_connection(
                                 socket,
                                 node_port,
@@ -123,10 +132,10 @@ impl Network {
     }
 }
 
-fn party_index(from: SocketAddr) -> usize {
+fn node_index(from: SocketAddr) -> Option<usize> {
     match from.ip() {
-        IpAddr::V4(ip) if ip.octets()[2] == 2 => usize::from(ip.octets()[3]) - 1,
-        _ => CLIENTS,
+        IpAddr::V4(ip) if ip.octets()[2] == 2 => Some(usize::from(ip.octets()[3]) - 1),
+        _ => None,
     }
 }
 
@@ -166,12 +175,17 @@ async fn forward(
     loop {
         let len = from.read(&mut buffer).await?;
         // EOF is held back like data.
-        let state = links.wait_for(|links| links[sender][receiver] != LinkState::Held).await;
-        let is_slow = state.map_err(io::Error::other)?[sender][receiver] == LinkState::Slow;
+        let is_open = |links: &LinkStates| links[sender][receiver] != LinkState::Held;
+        let state = links.wait_for(is_open).await.map_err(io::Error::other)?[sender][receiver];
+        if state == LinkState::Cut {
+            return Ok(());
+        } else if state == LinkState::Distant {
+            tokio::time::sleep(DISTANT_DELAY).await;
+        }
         if len == 0 {
             return Ok(());
         }
-        if !is_slow {
+        if state != LinkState::Slow {
             to.write_all(&buffer[..len]).await?;
             continue;
         }

@@ -263,7 +263,8 @@ impl Nodes {
             options.push(all);
         }
         let node_ports = std::array::from_fn(|node| servers[node].port);
-        let (ports, ids) = (network.ports, std::array::from_fn(|_| String::new()));
+        let ports = std::array::from_fn(|node| network.ports[node]);
+        let ids = std::array::from_fn(|_| String::new());
         let mut cluster = ClusterClient { node_ports, ports, ids };
         cluster.ids = std::array::from_fn(|node| cluster.call_text(node, "CLUSTER MYID"));
         let this = Self { servers, network, cluster, options, log_offsets: [0; NODES] };

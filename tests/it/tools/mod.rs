@@ -5,4 +5,6 @@ pub(crate) mod cluster;
 mod command_line;
 pub(crate) mod import;
 mod local_cluster;
+mod site;
+mod status;
 mod zones;

@@ -8,7 +8,7 @@ use tsubame_client::Value;
 use tsubame_cluster::SlotSet;
 
 use super::plan::{Failover, Plan};
-use super::{consistency, migrate, shared_config, users};
+use super::{consistency, migrate, shared_config, site, users};
 use crate::common::topology::{Cluster, Member, View};
 use crate::common::{Error, Node, POLL_INTERVAL, Result, Session, wait_for};
 
@@ -44,6 +44,9 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
             }
         }
     }
+    if !plan.site_changes.is_empty() {
+        site::switch::begin(session, cluster, plan).await?;
+    }
     for (at, failover) in plan.failovers.iter().enumerate() {
         if let Some(previous) = plan.failovers[..at].last() {
             wait_until_known_as_owner(session, cluster, &members[previous.replica]).await?;
@@ -75,6 +78,9 @@ pub(super) async fn run(session: &Session, cluster: &Cluster, plan: &Plan) -> Re
     if plan.failovers.iter().all(|failover| failover.option.is_none()) {
         wait_until_writes_are_replicated(session, cluster).await?;
     }
+    if !plan.site_changes.is_empty() {
+        site::switch::finish(session, cluster, plan).await?;
+    }
     Ok(())
 }
 
@@ -83,14 +89,23 @@ async fn wait_until_writes_are_replicated(session: &Session, cluster: &Cluster) 
     let has_majority = cluster.members.iter().all(|it| it.is_up() || it.slots.is_empty());
     for (replica, _) in cluster.reachable().filter(|(it, _)| has_majority && it.allows_failover) {
         let Some(primary) = cluster.reachable_primary_of(replica) else { continue };
-        wait_for(&format!("{} to be in sync", replica.address), session.timeout, async || {
-            let info = primary.info("replication").await?;
-            Ok(info.text("wait_for_replicas") != "yes"
-                || info.text("in_sync_replicas").contains(replica.id.as_str()))
-        })
-        .await?;
+        wait_until_awaited(session, primary, replica).await?;
     }
     Ok(())
+}
+
+/// Waits until the replica is in the in-sync list of `primary`, if that node has one.
+pub(super) async fn wait_until_awaited(
+    session: &Session,
+    primary: &Node,
+    replica: &Member,
+) -> Result<()> {
+    wait_for(&format!("{} to be in sync", replica.address), session.timeout, async || {
+        let info = primary.info("replication").await?;
+        Ok(info.text("wait_for_replicas") != "yes"
+            || info.text("in_sync_replicas").contains(replica.id.as_str()))
+    })
+    .await
 }
 
 /// Gives a primary slots that have no owner.

@@ -58,9 +58,22 @@ pub(super) enum Action {
     /// Restores service after nodes were lost for good. Shows what would be lost, and asks first.
     Recover {
         cluster: String,
+        /// Makes the standby site in these zones take over. The lost site must be stopped, and
+        /// becomes the standby if it returns.
+        #[arg(long, value_name = "ZONE", num_args = 1..)]
+        site: Vec<String>,
         /// Does not ask.
         #[arg(long)]
         yes: bool,
+    },
+    /// Moves all primaries to these zones without loss, and makes the other nodes the standby site.
+    SwitchSite {
+        cluster: String,
+        /// The values of availability-zone in the site that becomes active.
+        #[arg(value_name = "ZONE", required = true)]
+        zones: Vec<String>,
+        #[command(flatten)]
+        overrides: Overrides,
     },
     /// Adds shards or replicas, and moves an equal share of the slots to each new shard.
     AddNode {
@@ -69,7 +82,7 @@ pub(super) enum Action {
         #[arg(value_name = "HOST:PORT", required = true)]
         nodes: Vec<String>,
         /// The number of new shards. With 0, all new nodes become replicas. The default is 1, or 0
-        /// in a replication group.
+        /// for a replication group and for the nodes of a standby site.
         #[arg(long, value_name = "N")]
         shards: Option<usize>,
         /// Moves no slots to the new shards.

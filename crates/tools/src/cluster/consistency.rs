@@ -7,12 +7,12 @@ use serde_json::json;
 use tsubame_base::CompactSort;
 
 use super::plan::{Plan, has_slots, refuse};
-use super::shared_config;
+use super::{shared_config, site};
 use crate::common::topology::{Cluster, Member};
-use crate::common::{Info, Report, Result, Session, wait_for};
+use crate::common::{Info, Node, Report, Result, Session, wait_for};
 
 pub(super) const COMMAND: &str = "CLUSTER CONSISTENCY";
-const VOTERS_MIN: usize = 3;
+pub(super) const VOTERS_MIN: usize = 3;
 
 /// Within this time, a heartbeat to a node that has stopped fails.
 const NOTICE_TIME: Duration = Duration::from_secs(3);
@@ -164,11 +164,14 @@ pub(super) async fn move_voters(session: &Session, cluster: &Cluster) -> Result<
     {
         return Ok(());
     }
-    let count = if ids.len() >= 5 && voters.len() + others.len() >= 5 { 5 } else { VOTERS_MIN };
+    let candidates =
+        voters.iter().chain(&others).filter(|it| !site::is_standby(&cluster.members, it));
+    let count = if ids.len() >= 5 && candidates.count() >= 5 { 5 } else { VOTERS_MIN };
     while voters.len() < count {
         others.compact_sort_by_key(|other| {
             let in_zone = voters.iter().filter(|voter| voter.zone == other.zone).count();
-            (in_zone, voters.iter().filter(|voter| voter.ip == other.ip).count())
+            let on_host = voters.iter().filter(|voter| voter.ip == other.ip).count();
+            (site::is_standby(&cluster.members, other), in_zone, on_host)
         });
         if others.is_empty() {
             return refuse(format!("{VOTERS_MIN} running nodes must remain as voters"));
@@ -185,17 +188,32 @@ pub(super) async fn wait_until_in_sync(session: &Session, cluster: &Cluster) -> 
     if strong_info(cluster).await?.is_none() {
         return Ok(());
     }
-    for (replica, node) in cluster.reachable() {
+    for (replica, _) in cluster.reachable() {
         let Some(primary) = cluster.reachable_primary_of(replica) else { continue };
-        let goal = format!("{} to join the in-sync set", replica.address);
-        wait_for(&goal, session.timeout, async || {
-            let info = primary.cluster_info().await?;
-            Ok(info.text("cluster_shard_members").contains(replica.id.as_str())
-                && node.cluster_info().await?.text("cluster_shard_state") == "in-sync")
-        })
-        .await?;
+        wait_until_member(session, primary, replica).await?;
     }
     Ok(())
+}
+
+/// Waits until the replica is in the in-sync set, or is a standby that the shard does not need.
+pub(super) async fn wait_until_member(
+    session: &Session,
+    primary: &Node,
+    replica: &Member,
+) -> Result<()> {
+    let goal = format!("{} to join the in-sync set", replica.address);
+    wait_for(&goal, session.timeout, async || {
+        let info = primary.cluster_info().await?;
+        Ok(match replica.node()?.cluster_info().await?.text("cluster_shard_state") {
+            "in-sync" => info.text("cluster_shard_members").contains(replica.id.as_str()),
+            "standby" => {
+                !replica.allows_failover
+                    && info.number("cluster_shard_copies") >= info.number("cluster_copies_min")
+            }
+            _ => false,
+        })
+    })
+    .await
 }
 
 async fn wait_until_strong(session: &Session, cluster: &Cluster) -> Result<()> {

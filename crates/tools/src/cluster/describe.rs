@@ -1,8 +1,10 @@
 //! Prints a [`Plan`].
 
 use serde_json::{Value, json};
+use tsubame_cluster::state::SiteRole;
 
 use super::plan::{Failover, Move, Plan};
+use super::site::switch::SiteChange;
 use crate::common::topology::Member;
 use crate::common::{Report, describe_slots};
 
@@ -36,6 +38,9 @@ pub(super) fn describe(report: &Report, members: &[Member], plan: &Plan, shared:
             step(text, json!({ "action": "copy", "node": node, "from": from }));
         }
     }
+    for (text, details) in site_steps(members, &plan.site_changes, SiteRole::Active) {
+        step(text, details);
+    }
     for &Failover { primary, replica, .. } in &plan.failovers {
         let (from, node) = (name(primary), name(replica));
         let text = format!("Promote {node} in place of {from}");
@@ -58,7 +63,23 @@ pub(super) fn describe(report: &Report, members: &[Member], plan: &Plan, shared:
         let details = json!({ "action": "remove", "node": address, "id": id.as_str() });
         step(format!("Remove {address} ({id})"), details);
     }
+    for (text, details) in site_steps(members, &plan.site_changes, SiteRole::Standby) {
+        step(text, details);
+    }
     if !report.has_steps() {
         report.say("Nothing to change.");
     }
+}
+
+/// Returns the text and the details of each change to `role`.
+pub(super) fn site_steps(
+    members: &[Member],
+    changes: &[SiteChange],
+    role: SiteRole,
+) -> impl Iterator<Item = (String, Value)> {
+    changes.iter().filter(move |it| it.is_new && it.role == role).map(move |change| {
+        let (node, site) = (&members[change.node].address, role.name());
+        let details = json!({ "action": "set-site", "node": node, "site": site });
+        (format!("Put {node} into the {site} site"), details)
+    })
 }

@@ -10,6 +10,7 @@ mod balance;
 mod capacity;
 mod consistency;
 mod describe;
+mod electability;
 mod migrate;
 mod placement;
 mod plan;
@@ -19,6 +20,7 @@ mod rebalance;
 mod recover;
 mod resize;
 mod shared_config;
+mod site;
 mod status;
 mod users;
 mod weights;
@@ -46,7 +48,16 @@ pub(super) fn run(args: Args) -> io::Result<()> {
 async fn run_action(session: &Session, action: Action) -> Result<()> {
     let (cluster, plan) = match action {
         Action::Status { cluster } => return status::run(session, &cluster).await,
-        Action::Recover { cluster, yes } => return recover::run(session, &cluster, yes).await,
+        Action::Recover { cluster, site, yes } => {
+            return recover::run(session, &cluster, &site, yes).await;
+        }
+        Action::SwitchSite { cluster, zones, overrides } => {
+            let mut cluster = migrate::load_stable(session, &cluster).await?;
+            let mut plan = site::switch::plan(&mut cluster.members, &zones)?;
+            site::switch::warn(&session.report, &cluster.members);
+            overrides.apply(&mut plan);
+            (cluster, plan)
+        }
         Action::Create { replicas, force, nodes } => {
             return create_with(session, &nodes, replicas, force).await;
         }
@@ -60,7 +71,9 @@ async fn run_action(session: &Session, action: Action) -> Result<()> {
         Action::AddNode { cluster, nodes, shards, no_rebalance, overrides } => {
             let mut cluster = migrate::load_stable(session, &cluster).await?;
             let new = cluster.add_candidates(topology::connect_all(session, &nodes).await?).await?;
-            let shards = shards.unwrap_or(cluster.group_name().is_empty().into());
+            let is_standby = |at: &usize| site::is_standby(&cluster.members, &cluster.members[*at]);
+            let adds_shard = cluster.group_name().is_empty() && !new.iter().all(is_standby);
+            let shards = shards.unwrap_or(adds_shard.into());
             let mut plan = plan::add_nodes(&mut cluster.members, &new, shards, !no_rebalance)?;
             overrides.apply(&mut plan);
             (cluster, plan)

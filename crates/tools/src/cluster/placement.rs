@@ -1,6 +1,7 @@
 //! Chooses roles so that the failure of one host or zone affects as few nodes of a shard as
 //! possible. Nodes are identified by their index in a slice of members.
 
+use super::site::is_standby;
 use crate::common::topology::Member;
 
 /// Sharing a host is worse than any number of shared zones.
@@ -17,7 +18,8 @@ pub(super) fn replicas_of(members: &[Member], primary: usize) -> impl Iterator<I
 }
 
 /// Chooses `count` primaries among `candidates`, spread over hosts and zones, in the order of
-/// `candidates`. Nodes that already have slots or replicas are always chosen.
+/// `candidates`. Nodes that already have slots or replicas are always chosen, and those of a
+/// standby site last.
 pub(super) fn choose_primaries(
     members: &[Member],
     candidates: &[usize],
@@ -33,24 +35,27 @@ pub(super) fn choose_primaries(
             let primaries = (0..members.len()).filter(is_primary);
             primaries.map(|primary| cost(&members[primary], &members[rest[*position]])).sum()
         };
-        let Some(best) = (0..rest.len()).min_by_key(crowding) else { break };
+        let rank = |at: &usize| (is_standby(members, &members[rest[*at]]), crowding(at));
+        let Some(best) = (0..rest.len()).min_by_key(rank) else { break };
         chosen.push(rest.remove(best));
     }
     candidates.iter().copied().filter(|at| chosen.contains(at)).collect()
 }
 
 /// Makes each of `spare` a replica of one of `primaries`, which must not be empty. Shards with the
-/// fewest working replicas come first. Returns pairs of a replica and its primary.
+/// fewest working replicas in the same site come first. Returns pairs of a replica and its primary.
 pub(super) fn assign_replicas(
     members: &mut [Member],
     spare: &[usize],
     primaries: &[usize],
 ) -> Vec<(usize, usize)> {
     spare.iter().for_each(|replica| members[*replica].primary = None);
+    let standby = Vec::from_iter(members.iter().map(|it| is_standby(members, it)));
     let mut pairs = Vec::new();
     for &replica in spare {
         let rank = |primary: &usize| {
             let working = replicas_of(members, *primary).filter(|at| is_working(&members[*at]));
+            let working = working.filter(|at| standby[*at] == standby[replica]);
             (working.count(), cost_in_shard(members, replica, *primary))
         };
         let primary = primaries.iter().copied().min_by_key(rank).expect("there is a primary");
@@ -60,7 +65,8 @@ pub(super) fn assign_replicas(
     // The last replicas had little choice, so exchange primaries while that lowers the cost.
     let mut has_improved = true;
     while std::mem::take(&mut has_improved) {
-        for (a, b) in (0..spare.len()).flat_map(|a| (0..a).map(move |b| (a, b))) {
+        let all = (0..spare.len()).flat_map(|a| (0..a).map(move |b| (a, b)));
+        for (a, b) in all.filter(|(a, b)| standby[spare[*a]] == standby[spare[*b]]) {
             let exchange = |members: &mut [Member], pairs: &mut [(usize, usize)]| {
                 (pairs[a].1, pairs[b].1) = (pairs[b].1, pairs[a].1);
                 for (replica, primary) in [pairs[a], pairs[b]] {
@@ -95,7 +101,8 @@ fn cost_in_shard(members: &[Member], replica: usize, primary: usize) -> u32 {
         + others.map(|other| cost(&members[replica], other)).sum::<u32>()
 }
 
-/// Describes each replica that shares its primary's host or zone, unless all nodes do.
+/// Describes each replica that shares its primary's host or zone, unless all nodes outside a
+/// standby site do.
 pub(super) fn shared_locations(members: &[Member]) -> impl Iterator<Item = String> {
     let remaining = || members.iter().filter(|member| !member.is_leaving);
     remaining().filter_map(move |replica| {
@@ -103,7 +110,9 @@ pub(super) fn shared_locations(members: &[Member]) -> impl Iterator<Item = Strin
         let is_shared = |location: fn(&Member) -> &str| {
             !location(replica).is_empty()
                 && location(replica) == location(primary)
-                && remaining().any(|it| it.is_up() && location(it) != location(replica))
+                && remaining().any(|it| {
+                    it.is_up() && location(it) != location(replica) && !is_standby(members, it)
+                })
         };
         let host = is_shared(|member| &member.ip).then_some("host");
         let location = host.or(is_shared(|member| &member.zone).then_some("zone"))?;

@@ -7,6 +7,7 @@ use tsubame_cluster::{SLOTS, SlotSet};
 
 use super::balance;
 use super::placement::{assign_replicas, choose_primaries, replicas_of};
+use super::site::switch::SiteChange;
 use crate::common::topology::{Member, check_can_migrate, unassigned_slots};
 use crate::common::{Error, Result};
 
@@ -25,6 +26,8 @@ pub(super) struct Plan {
     /// Slots that have no owner, by their new owner.
     pub(super) assignments: Vec<(usize, SlotSet)>,
     pub(super) moves: Vec<Move>,
+    /// Empty unless the plan switches sites.
+    pub(super) site_changes: Vec<SiteChange>,
     /// Slots may move to a node that has too little memory for them.
     pub(super) allows_eviction: bool,
     /// Keys may go to a node that lacks their eviction rules or change feeds.

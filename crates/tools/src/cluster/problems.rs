@@ -6,10 +6,10 @@ use tsubame_base::CompactSort;
 
 use super::consistency::{self, NodeState};
 use super::plan::has_slots;
-use super::{shared_config, zones};
+use super::{electability, shared_config, site, zones};
 use crate::common::protection::exposure;
 use crate::common::topology::{Cluster, Member, unassigned_slots};
-use crate::common::{FeedStats, Info, Result};
+use crate::common::{FeedStats, Info, NOT_ANSWERING, Result};
 
 /// A file system with less space than this counts as full.
 const AVAILABLE_BYTES_MIN: u64 = 1 << 20;
@@ -58,6 +58,7 @@ pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<
     cluster.members.iter().for_each(|member| it.check_reachable(member));
     cluster.members.iter().for_each(|member| it.check_fault(member));
     for (member, state) in states {
+        it.check_electable(member, state);
         it.check_role(member, state);
         it.check_resources(member, state);
     }
@@ -68,6 +69,13 @@ pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<
     }
     if let Some(info) = consistency::newest_if_voting(states) {
         it.check_voters(info);
+    }
+    for Member { address, .. } in site::status::missing_shards(&cluster.members) {
+        let remedy = format!(
+            "Start its standby replica and let it synchronize, or add one with {}",
+            it.command("add-node", "NEW")
+        );
+        it.add(format!("the standby site lacks the shard of {address}"), remedy);
     }
     it.check_zones();
     it.check_eviction_rules();
@@ -152,13 +160,17 @@ impl Diagnosis<'_> {
             member.shard() == primary.id
                 && !matches!(
                     state.text("cluster_shard_state"),
-                    "" | "down" | "out-of-sync" | "unconfirmed"
+                    "" | "down" | "out-of-sync" | "standby" | "unconfirmed"
                 )
         };
         let is_cut_off =
             !primary.is_up() && consistency::fault_of(self.states, primary.id.as_str()).is_some();
         let remedy = remedy.unwrap_or_else(|| {
-            if self.is_strong() && (is_cut_off || self.states.iter().any(may_be_complete)) {
+            if let Some(remedy) = self.site_remedy() {
+                return remedy;
+            } else if hangs(primary) {
+                return "If no failover follows, make that node answer, or restart it".to_owned();
+            } else if self.is_strong() && (is_cut_off || self.states.iter().any(may_be_complete)) {
                 return "If no failover follows, solve the other problems".to_owned();
             } else if self.cluster.members.iter().all(|it| it.is_up() || it.shard() != primary.id) {
                 return format!("If no failover follows, run {}", self.command("recover", ""));
@@ -169,6 +181,37 @@ impl Diagnosis<'_> {
             )
         });
         self.add(format!("the {unit} of {address} is degraded: {problem}"), remedy);
+    }
+
+    /// Returns the remedy for a cluster of which only the standby site is running.
+    fn site_remedy(&self) -> Option<String> {
+        let zones = site::surviving_zones(&self.cluster.members)?;
+        let recover = self.command("recover", &format!("--site {zones}"));
+        Some(format!("Start the active site. If it is lost, run {recover}"))
+    }
+
+    fn check_electable(&mut self, replica: &Member, state: &Info) {
+        let members = &self.cluster.members;
+        let has_failed = |it: &&Member| has_slots(it) && (!it.is_up() || it.is_failed);
+        let primary = members.iter().filter(has_failed).find(|it| Some(it.id) == replica.primary);
+        let Some((primary, reason)) =
+            primary.zip(electability::find_obstacle(members, replica, state))
+        else {
+            return;
+        };
+        let (old, new) = (&primary.address, &replica.address);
+        let is_incomplete = replica.info.text("replica_failover_blocker") == "incomplete";
+        let command =
+            match self.is_strong() || is_incomplete || !electability::has_majority(members) {
+                true => self.command("recover", ""),
+                false => self.command("failover", &format!("{old} --to {new} --force")),
+            };
+        let remedy = self.site_remedy().unwrap_or_else(|| {
+            format!(
+                "If no other replica takes over, bring {old} back, or accept a loss with {command}"
+            )
+        });
+        self.add(format!("{new} is not elected in place of {old}: {reason}"), remedy);
     }
 
     fn is_strong(&self) -> bool {
@@ -191,6 +234,10 @@ impl Diagnosis<'_> {
         }
         let remedy = match cause.contains("max number of clients") {
             true => "Close idle connections to it, or raise maxclients".to_owned(),
+            false if hangs(member) => {
+                "Check whether it is suspended, swapping or waiting for its disk, or restart it"
+                    .to_owned()
+            }
             false if consistency::fault_of(self.states, member.id.as_str()).is_some() => {
                 "It is running. Check its disk, and the network to its client port".to_owned()
             }
@@ -461,16 +508,18 @@ impl Diagnosis<'_> {
                          they reach each other's bus ports"
                         .to_owned()
                 }
-                false => format!(
-                    "Start a majority of the voters. If they are lost, run {}",
-                    self.command("recover", "")
-                ),
+                false => self.site_remedy().unwrap_or_else(|| {
+                    let recover = self.command("recover", "");
+                    format!("Start a majority of the voters. If they are lost, run {recover}")
+                }),
             };
             self.add(format!("the voters have no leader, so {blocked} is not possible"), remedy);
         }
         let is_running = |id: &&str| consistency::fault_of(states, id).is_some();
         for id in voters.split_terminator(',').filter(|id| !is_running(id)) {
+            let member = self.cluster.members.iter().find(|it| it.id.as_str() == id);
             let remedy = match has_leader {
+                _ if member.is_some_and(hangs) => "Make it answer again, or restart it",
                 true => "Start it, or remove it. Another node then takes its place",
                 false => "Start it",
             };
@@ -522,6 +571,10 @@ impl Diagnosis<'_> {
         }
         Ok(())
     }
+}
+
+fn hangs(member: &Member) -> bool {
+    member.node.as_ref().is_err_and(|cause| cause.contains(NOT_ANSWERING))
 }
 
 fn describe_offset(offset_ms: i64) -> String {

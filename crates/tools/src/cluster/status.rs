@@ -5,7 +5,7 @@ use tsubame_base::CompactSort;
 use tsubame_storage::stats::human_bytes;
 
 use super::problems::{self, Problem};
-use super::{consistency, migrate, placement, zones};
+use super::{consistency, migrate, placement, site, zones};
 use crate::common::topology::{Cluster, Member};
 use crate::common::{Error, FeedStats, Result, Session};
 
@@ -34,6 +34,7 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
     if consistency::newest_if_voting(&states).is_some() && !is_forming {
         consistency::show(report, &cluster, &states);
     }
+    site::status::show(report, &cluster.members).await;
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     zones::warn_if_unavoidable(report, &cluster.members, consistency::newest_if_strong(&states));
     for (member, node) in cluster.reachable() {

@@ -8,7 +8,7 @@ use tsubame_cluster::zones::{self, ShardZones};
 use super::args::Overrides;
 use super::placement::replicas_of;
 use super::plan::{self, Plan, has_slots, select};
-use super::{capacity, consistency};
+use super::{capacity, consistency, site};
 use crate::common::topology::{Cluster, Member};
 use crate::common::{Info, Report, Result};
 
@@ -21,13 +21,15 @@ pub(super) struct Majority {
 }
 
 /// `strong` is the newest `CLUSTER INFO` if voters elect the primaries. Returns `None` if all nodes
-/// are in one zone, and while a node with a vote is down, because its zone is then unknown.
+/// outside a standby site are in one zone, and while a node with a vote is down, because its zone is
+/// then unknown.
 pub(super) fn find_majority(members: &[Member], strong: Option<&Info>) -> Option<Majority> {
     let voting = select(members, |member| match strong {
         Some(info) => info.text("cluster_voters").contains(member.id.as_str()),
         None => has_slots(member),
     });
     let remaining = members.iter().filter(|it| !it.is_leaving && !it.zone.is_empty());
+    let remaining = remaining.filter(|it| !site::is_standby(members, it));
     let nodes: Vec<&str> = remaining.map(|it| it.zone.as_str()).collect();
     if BTreeSet::from_iter(&nodes).len() < 2 || voting.iter().any(|at| !members[*at].is_up()) {
         return None;

@@ -19,6 +19,9 @@ use super::{Error, Result};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Part of the error for a node that hangs.
+pub(crate) const NOT_ANSWERING: &str = "It accepts connections, but does not answer";
+
 /// Returns the password from `REDISCLI_AUTH`, the variable that redis-cli also reads.
 pub(crate) fn password_from_env() -> Option<String> {
     std::env::var("REDISCLI_AUTH").ok()
@@ -161,6 +164,11 @@ impl Connector {
     fn explain(&self, address: &str, error: &tsubame_client::Error) -> Error {
         let text = error.to_string();
         let hint = match self.tls {
+            // A server answers or closes a request in the wrong protocol, except a TLS handshake.
+            None if text.contains("timed out") => NOT_ANSWERING,
+            Some(_) if text.contains("timed out") => {
+                &format!("{NOT_ANSWERING}, or this is not its TLS port")
+            }
             _ if text.contains("NOAUTH") || text.contains("WRONGPASS") => {
                 "Check the user and the password; see --help"
             }

@@ -15,7 +15,8 @@ pub(super) mod topology;
 pub(super) use self::args::{CommonArgs, ConnectionArgs};
 pub(super) use self::compression::{CompressionEstimate, compresses};
 pub(super) use self::connection::{
-    Connector, FeedStats, Info, Node, RawStream, TlsFiles, password_from_env, tls_settings,
+    Connector, FeedStats, Info, NOT_ANSWERING, Node, RawStream, TlsFiles, password_from_env,
+    tls_settings,
 };
 pub(super) use self::deployment::Deployment;
 pub(super) use self::error::{Error, Result};

@@ -11,10 +11,12 @@ use std::collections::BTreeSet;
 use std::io::{self, BufRead};
 use std::time::{Duration, Instant};
 
+use tsubame_cluster::state::SiteRole;
+
 use self::plan::{Recovery, Survey, Takeover, is_complete, leads};
 use super::consistency::NodeState;
 use super::plan::{has_slots, refuse};
-use super::{apply, consistency, problems};
+use super::{apply, consistency, problems, site};
 use crate::common::topology::{Cluster, Member, View, unassigned_slots};
 use crate::common::{Error, Info, Result, Session, wait_for};
 
@@ -27,15 +29,24 @@ const FAILOVER_TIME: Duration = Duration::from_secs(3);
 /// A step can reveal a further one, such as the slots that have no owner after a takeover.
 const ROUNDS_MAX: usize = 3;
 
-pub(super) async fn run(session: &Session, address: &str, is_confirmed: bool) -> Result<()> {
+/// `zones` are those of the standby site that takes over, if any.
+pub(super) async fn run(
+    session: &Session,
+    address: &str,
+    zones: &[String],
+    is_confirmed: bool,
+) -> Result<()> {
     let report = &session.report;
     for _ in 0..ROUNDS_MAX {
         let (mut cluster, survey) = survey(session, address).await?;
         if problems::is_forming(&cluster, survey.states.iter()) {
             return refuse("the group has not formed yet; see the logs of its members".to_owned());
         }
-        let recovery = plan::plan(&mut cluster.members, &survey)?;
+        let recovery = plan::plan(&mut cluster.members, &survey, zones)?;
         if recovery.is_empty() {
+            if !zones.is_empty() {
+                complete_switch(session, &mut cluster, zones).await?;
+            }
             return summarize(session, &cluster).await;
         }
         let states = consistency::read_settled_states(&cluster).await?;
@@ -52,12 +63,17 @@ pub(super) async fn run(session: &Session, address: &str, is_confirmed: bool) ->
             ));
         }
         recovery.describe(report, &cluster.members);
+        if let Some(zones) = site::surviving_zones(&cluster.members).filter(|_| zones.is_empty()) {
+            report.warn(format!(
+                "only the standby site is running. To make it the active one, add --site {zones}"
+            ));
+        }
         if report.is_dry_run {
             report.say("This was a dry run. Nothing has changed.");
             return Ok(());
         }
         if !is_confirmed {
-            confirm(session).await?;
+            confirm(session, !zones.is_empty()).await?;
             // The operator may have started a node meanwhile.
             let is_up = |cluster: &Cluster| -> Vec<_> {
                 cluster.members.iter().map(|it| (it.id, it.is_up())).collect()
@@ -69,6 +85,18 @@ pub(super) async fn run(session: &Session, address: &str, is_confirmed: bool) ->
         perform(session, &cluster, &survey, &recovery).await?;
     }
     refuse("the cluster keeps failing; see `tsubame cluster status`".to_owned())
+}
+
+/// Waits until the new site serves, and makes the nodes that have returned the standby.
+async fn complete_switch(session: &Session, cluster: &mut Cluster, zones: &[String]) -> Result<()> {
+    let plan = site::switch::plan(&mut cluster.members, zones)?;
+    if let Some(failover) = plan.failovers.first() {
+        return refuse(format!(
+            "the primary {} of the other site is running. Use `tsubame cluster switch-site`",
+            cluster.members[failover.primary].address
+        ));
+    }
+    super::perform(session, cluster, &plan).await
 }
 
 /// Reads the cluster once its state is no longer changing by itself.
@@ -192,11 +220,17 @@ async fn name_shards(cluster: &Cluster, seed: &str, is_strong: bool) -> Result<V
     Ok(names)
 }
 
-async fn confirm(session: &Session) -> Result<()> {
-    session.report.prompt(
-        "Start every node that can return instead, and make sure that the others stay stopped.\n\
-         Continue? [y/N]",
-    );
+async fn confirm(session: &Session, is_site: bool) -> Result<()> {
+    session.report.prompt(match is_site {
+        true => {
+            "If the other site is still running, the writes that it acknowledges are lost.\n\
+             Is it stopped? [y/N]"
+        }
+        false => {
+            "Start every node that can return instead, and make sure that the others stay stopped.\n\
+             Continue? [y/N]"
+        }
+    });
     // A blocking task of the runtime would delay the exit after a signal.
     let (sender, answer) = tokio::sync::oneshot::channel();
     std::thread::spawn(|| sender.send(io::stdin().lock().lines().next()));
@@ -212,13 +246,16 @@ async fn perform(
     survey: &Survey,
     recovery: &Recovery,
 ) -> Result<()> {
+    site::switch::save_roles(session, cluster, &recovery.site_changes, SiteRole::Active).await?;
     // A replica can forget its failed primary only with strong consistency.
     for takeover in recovery.takeovers.iter().filter(|_| !survey.is_strong) {
         take_over_by_gossip(session, cluster, takeover).await?;
     }
     apply::forget_failed(session, cluster).await?;
     if let Some((_, node)) = cluster.reachable().next().filter(|_| recovery.resets_voters) {
-        apply::retry(session, node, consistency::COMMAND, &["RESET-VOTERS"]).await?;
+        let mut args = vec!["RESET-VOTERS"];
+        args.extend((!recovery.site_changes.is_empty()).then_some("KEEP-FAILED"));
+        apply::retry(session, node, consistency::COMMAND, &args).await?;
         wait_for("the new voters to elect a leader", session.timeout, async || {
             Ok(consistency::has_leader(&consistency::read_states(cluster).await?))
         })

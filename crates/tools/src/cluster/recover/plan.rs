@@ -3,9 +3,12 @@
 use serde_json::json;
 use tsubame_base::CompactSort;
 use tsubame_cluster::SlotSet;
+use tsubame_cluster::state::SiteRole;
 
 use super::history::History;
+use crate::cluster::describe::site_steps;
 use crate::cluster::plan::{assign_lost_slots, has_slots, refuse, select};
+use crate::cluster::site::switch::{SiteChange, plan_roles};
 use crate::common::topology::{Member, unassigned_slots};
 use crate::common::{Info, Report, Result, describe_slots};
 
@@ -23,6 +26,8 @@ pub(super) struct Survey {
 /// The steps of a recovery, in order. The nodes to forget are marked as leaving.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
+    /// Empty unless a standby site takes over.
+    pub(super) site_changes: Vec<SiteChange>,
     pub(super) resets_voters: bool,
     pub(super) takeovers: Vec<Takeover>,
     pub(super) assignments: Vec<(usize, SlotSet)>,
@@ -39,9 +44,10 @@ pub(super) struct Takeover {
     pub(super) chosen: usize,
 }
 
-pub(super) fn plan(members: &mut [Member], survey: &Survey) -> Result<Recovery> {
+/// `site` has the zones of the standby site that takes over, if any. The lost nodes then stay members.
+pub(super) fn plan(members: &mut [Member], survey: &Survey, site: &[String]) -> Result<Recovery> {
     let mut recovery = Recovery { resets_voters: survey.has_lost_voters, ..Recovery::default() };
-    if survey.has_lost_voters {
+    if survey.has_lost_voters && site.is_empty() {
         members.iter_mut().for_each(|member| member.is_leaving = !member.is_up());
     }
     let (mut lost, mut has_orphans) = (unassigned_slots(members), false);
@@ -69,6 +75,16 @@ pub(super) fn plan(members: &mut [Member], survey: &Survey) -> Result<Recovery> 
     // slots have an owner again after the takeover.
     if !lost.is_empty() && !has_orphans {
         recovery.discard(members, &lost)?;
+    }
+    if !site.is_empty() && !recovery.is_empty() {
+        recovery.site_changes = plan_roles(members, site)?;
+        if let Some(other) = members.iter().find(|it| it.is_up() && !site.contains(&it.zone)) {
+            return refuse(format!(
+                "{} of the other site is running. Stop it, or recover without --site and then run \
+                 `tsubame cluster switch-site`",
+                other.address
+            ));
+        }
     }
     Ok(recovery)
 }
@@ -126,8 +142,14 @@ impl Recovery {
                 members[other].address
             ));
         }
-        let position =
+        let mut position =
             format!("after offset {}{term}, where {name} has {} key(s)", kept.offset, keys(chosen));
+        let silence = ["master_last_io_seconds_ago", "master_link_down_since_seconds"];
+        if let Some(seconds @ 1..) =
+            silence.map(|it| members[chosen].info.number(it)).into_iter().max()
+        {
+            position += &format!(". It has received nothing for at least {seconds} s");
+        }
         if !is_complete(chosen) {
             self.losses.push(format!("Any acknowledged writes {position}"));
         } else if survey.has_lost_voters {
@@ -185,6 +207,9 @@ impl Recovery {
         for Member { address, id, .. } in members.iter().filter(|member| member.is_leaving) {
             let details = json!({ "action": "remove", "node": address, "id": id.as_str() });
             step(format!("Remove {address} ({id})"), details);
+        }
+        for (text, details) in site_steps(members, &self.site_changes, SiteRole::Active) {
+            step(text, details);
         }
         if self.resets_voters {
             let text = "Choose new voters from the remaining nodes".to_owned();

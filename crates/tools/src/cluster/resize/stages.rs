@@ -104,7 +104,8 @@ fn fail_over(members: &mut [Member], target: &Target) -> Result<Plan> {
     let mut plan = Plan::default();
     for primary in target.kept_shards(members).into_iter().filter(|at| !target.lists(*at)) {
         let replicas = target.listed_replicas(members, primary).into_iter();
-        let best = replicas.max_by_key(|at| members[*at].replication_offset());
+        let best = replicas
+            .max_by_key(|at| (members[*at].allows_failover, members[*at].replication_offset()));
         plan.failovers.push(plan::promote(members, primary, best, None)?);
     }
     Ok(plan)
