@@ -5,6 +5,7 @@ mod healing;
 pub(crate) mod nodes;
 mod redis_cli;
 mod replica_wait;
+mod rolling_restart;
 mod scan;
 mod slot_memory;
 pub(crate) mod slots;
