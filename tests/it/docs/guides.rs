@@ -229,6 +229,7 @@ guides! {
     cluster: "cluster.md",
     shared_configuration: "shared-configuration.md",
     strong_consistency: "strong-consistency.md",
+    standby_site: "standby-site.md",
     importing: "importing.md",
     arrays: "arrays.md",
     tuning: "tuning.md",
