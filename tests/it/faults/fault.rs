@@ -7,7 +7,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rustix::process::Signal;
 
-use super::network::{CLIENTS, LinkState, NODES};
+use super::network::LinkState;
 use super::nodes::{Nodes, Pair};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,8 +58,9 @@ impl Fault {
         let is_in_shard = |other| primary_of(other) == primary_of(node);
         let touches_node = |from, to| from == node || to == node;
         let keeps_clients: bool = rng.random();
+        let clients = nodes.network.clients();
         let hold = |is_selected: &dyn Fn(usize, usize) -> bool| {
-            let is_spared = |from, to| keeps_clients && (from == CLIENTS || to == CLIENTS);
+            let is_spared = |from, to| keeps_clients && (from == clients || to == clients);
             nodes.network.set(LinkState::Held, |a, b| is_selected(a, b) && !is_spared(a, b));
             sleep(time);
         };
@@ -84,7 +85,7 @@ impl Fault {
             }
             Self::Partition => hold(&touches_node),
             Self::PartialPartition => {
-                let is_cut: [bool; NODES + 1] = rng.random();
+                let is_cut: Vec<bool> = (0..=clients).map(|_| rng.random()).collect();
                 hold(&|from, to| from == node && is_cut[to] || to == node && is_cut[from]);
             }
             Self::CannotSend => hold(&|from, _| from == node),

@@ -253,7 +253,7 @@ impl Nodes {
     pub(super) fn start(replicas: usize, timeout: Duration, extra: &[&str]) -> Self {
         let count = SHARDS * (1 + replicas);
         let timeout_ms = timeout.as_millis();
-        let network = Network::start();
+        let network = Network::with_nodes(count);
         let (mut servers, mut options) = (Vec::new(), Vec::new());
         for node in 0..count {
             let (port, bus) = (network.ports[node], network.ports[node] + 10_000);
@@ -271,7 +271,7 @@ impl Nodes {
             options.push(all);
         }
         let node_ports = servers.iter().map(|server| server.port).collect();
-        let ports = network.ports[..count].to_vec();
+        let ports = network.ports.clone();
         let mut cluster = ClusterClient { node_ports, ports, ids: Vec::new() };
         cluster.ids = (0..count).map(|node| cluster.call_text(node, "CLUSTER MYID")).collect();
         let this = Self { servers, network, cluster, options };

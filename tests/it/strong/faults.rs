@@ -20,7 +20,7 @@ fn start_with_faults(options: &str) -> Cluster {
 /// Starts the shard of the nodes 0, 2 and 4, whose voters are the three nodes of another shard.
 fn start_with_network() -> Cluster {
     let empty = Cluster::empty(STRONG);
-    let cluster = Cluster { network: Some(Network::start()), ..empty }.fill(2, 6).synced();
+    let cluster = Cluster { network: Some(Network::with_nodes(6)), ..empty }.fill(2, 6).synced();
     cluster.set_voters([1, 3, 5]);
     assert_eq!(cluster.call(0, "SET b acknowledged"), "+OK");
     cluster

@@ -12,6 +12,7 @@ mod in_sync;
 mod migration;
 mod restart;
 mod simulation;
+mod site;
 mod writes;
 
 use simulation::Simulation;
