@@ -291,15 +291,15 @@ fn lagging_replicas(server: &Server, flags: ShutdownFlags) -> usize {
             replica.node == Some(*node) && fault.is_some_and(|it| it.is_disabling())
         })
     };
+    let replicas = server.replication.replicas();
+    let nodes = || replicas.iter().filter_map(|it| it.node);
     // Writes are paused until the failover, and the standby site gets the rest from the successor.
-    let is_standby = |replica: &Replica| {
-        let cluster = server.cluster.as_ref().filter(|_| flags.has(ShutdownFlags::FAILOVER));
-        cluster.zip(replica.node).is_some_and(|(cluster, id)| {
-            cluster.read(|it| it.find(&id).is_some_and(|key| it.is_in_standby_site(it.node(key))))
-        })
-    };
+    let has_successor =
+        flags.has(ShutdownFlags::FAILOVER) && nodes().any(|id| may_succeed(server, &id));
+    let is_standby =
+        |it: &Replica| has_successor && it.node.is_some_and(|id| server.is_in_standby_site(&id));
     let is_lagging = |it: &Replica| it.acked() != end && !is_disabled(it) && !is_standby(it);
-    server.replication.replicas().iter().filter(|it| is_lagging(it)).count()
+    replicas.iter().filter(|it| is_lagging(it)).count()
 }
 
 /// Implements `SHUTDOWN ABORT`. Returns `false` if no shutdown is pending or it is too late to

@@ -128,6 +128,8 @@ pub struct Node {
     pub is_unfit: bool,
     /// Its own last heartbeat was that of a replica with `cluster-replica-no-failover`.
     pub is_passive_replica: bool,
+    /// Its zone had only such replicas when another of them was first seen to have changed.
+    pub was_in_passive_zone: bool,
     /// When this primary was first seen recovering from its restart.
     pub recovering_since: Option<Millis>,
     pub reports: Vec<FailureReport>,
@@ -174,6 +176,7 @@ impl Node {
             in_sync: None,
             is_unfit: false,
             is_passive_replica: false,
+            was_in_passive_zone: false,
             recovering_since: None,
             reports: Vec::new(),
             last_gossip_serial: 0,

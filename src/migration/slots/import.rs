@@ -629,6 +629,7 @@ impl Import {
         let end = server.engine.oplog.end();
         let timeout_ms = server.config.cluster_manual_failover_timeout.get_ms();
         let deadline = Instant::now() + Duration::from_millis(timeout_ms);
+        self.replicas.is_source_paused = true;
         server.replication.request_acks();
         loop {
             self.check()?;

@@ -26,6 +26,8 @@ pub(super) struct ReplicaWait {
     connected_before: Vec<NodeId>,
     /// While replicas lag: the lowest offset that they acknowledged, and when it last changed.
     lag: Option<(u64, Instant)>,
+    /// The source has paused its writes, which must not wait for the standby site.
+    pub(super) is_source_paused: bool,
 }
 
 impl ReplicaWait {
@@ -33,7 +35,12 @@ impl ReplicaWait {
         let failed = cluster_replicas(server).into_iter().filter(|(_, has_failed)| *has_failed);
         let links = server.replication.replicas();
         let connected_before = links.iter().filter_map(|link| link.node).collect();
-        Self { failed_before: failed.map(|(id, _)| id).collect(), connected_before, lag: None }
+        Self {
+            failed_before: failed.map(|(id, _)| id).collect(),
+            connected_before,
+            lag: None,
+            is_source_paused: false,
+        }
     }
 
     /// Returns `true` if every replica has acknowledged `offset`. Fails if the slowest one makes no
@@ -55,12 +62,15 @@ impl ReplicaWait {
                 required.push((*id, false));
             }
         }
-        let links = server.replication.replicas();
+        let is_exempt = |id: &NodeId| self.is_source_paused && server.is_in_standby_site(id);
+        required.retain(|(id, _)| !is_exempt(id));
+        let mut links = server.replication.replicas();
+        links.retain(|link| !link.node.as_ref().is_some_and(is_exempt));
         let online = || links.iter().filter(|link| link.state() == ReplicaState::Online);
         let unnamed = online().filter(|link| link.node.is_none() && link.acked() >= offset).count();
         required.retain(|(id, _)| !online().any(|link| link.node == Some(*id)));
         // Redis replicas do not announce their node id, so they can only be counted.
-        if required.len() <= unnamed && !server.replication.has_replica_behind(offset) {
+        if required.len() <= unnamed && online().all(|it| !it.sends_acks || it.acked() >= offset) {
             self.lag = None;
             return Ok(true);
         }

@@ -47,6 +47,13 @@ impl Server {
         self.engine.durable_offset.set_replicated(lowest.unwrap_or(u64::MAX));
     }
 
+    /// Returns `true` if the replica `node` is in the standby site, for which no write waits.
+    pub fn is_in_standby_site(&self, node: &NodeId) -> bool {
+        self.cluster().is_some_and(|cluster| {
+            cluster.read(|it| it.find(node).is_some_and(|key| it.is_in_standby_site(it.node(key))))
+        })
+    }
+
     /// Returns the links on which replicas acknowledge what they receive, oldest first.
     pub fn replica_links(&self) -> Vec<ReplicaLink> {
         let replicas = self.replication.replicas.lock();

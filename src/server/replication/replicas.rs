@@ -263,14 +263,6 @@ impl Replication {
             .any(|it| it.node.is_none() || it.has_non_member_replica.load(Ordering::Relaxed))
     }
 
-    /// Returns `true` if an online replica that sends acknowledgements has not acknowledged
-    /// `offset` yet.
-    pub fn has_replica_behind(&self, offset: u64) -> bool {
-        let replicas = self.replicas.lock();
-        let sends_acks = |r: &&Arc<Replica>| r.state() == ReplicaState::Online && r.sends_acks;
-        replicas.iter().filter(sends_acks).any(|replica| replica.acked() < offset)
-    }
-
     /// Returns the lowest offset that an online replica has acknowledged. It ignores a replica that
     /// has sent nothing for `timeout_ms`.
     pub fn lowest_live_ack(&self, timeout_ms: u64) -> Option<u64> {

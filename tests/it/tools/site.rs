@@ -298,7 +298,7 @@ fn interrupted_switch_continues() {
 #[test]
 #[ignore = "slow"]
 fn status_shows_the_lag_and_the_shards_that_the_site_lacks() {
-    let sites = Sites::start(3, [1, 1], "--cluster-node-timeout 600000");
+    let mut sites = Sites::start(3, [1, 1], "--cluster-node-timeout 600000");
     let (seed, site) = (sites.address(0), || sites.status(0)["standby_site"].clone());
     assert!(site().is_null());
     succeed(&format!("add-node {seed} {}", sites.addresses(3..5)));
@@ -318,6 +318,10 @@ fn status_shows_the_lag_and_the_shards_that_the_site_lacks() {
     sites.set_link(LinkState::Distant);
     wait_until("the site has caught up", || lag() == 0.0);
     assert_eq!(info(&mut sites.nodes[0].client(), "replication", "last_slow_replica"), "");
+
+    sites.kill(sites.west.clone());
+    let missing = &sites.status(0)["standby_site"]["missing_shards"];
+    assert_eq!(missing.as_array().map(Vec::len), Some(3));
 }
 
 #[test]
@@ -365,4 +369,17 @@ fn failover_at_shutdown_does_not_wait_for_the_standby() {
     sites.nodes[0].restart(&words(&sites.options[0]));
     sites.set_link(LinkState::Distant);
     sites.wait_for_members(0..9, r#"["held"]"#);
+}
+
+#[test]
+#[ignore = "slow"]
+fn shutdown_without_a_successor_waits_for_the_standby() {
+    let options = "--shutdown-timeout 600 --repl-timeout 600 --shutdown-on-sigterm failover";
+    let sites = Sites::start(3, [1, 1], options).with_standby();
+    sites.set_link(LinkState::Held);
+    sites.write(&sites.east, "held");
+    sites.nodes[0].signal(rustix::process::Signal::TERM);
+    wait_until("the shutdown waits", || sites.nodes[0].log().contains("Waiting for replicas"));
+    sites.set_link(LinkState::Distant);
+    sites.wait_for_members(3..6, r#"["held"]"#);
 }

@@ -74,9 +74,10 @@ impl Cluster {
     /// has missed.
     pub(super) fn record_no_failover(&mut self, sender: NodeKey, header: &Header) {
         let has_flag = header.flags.intersects(NodeFlags::NOFAILOVER);
-        let node = self.node_mut(sender);
         let is_passive = has_flag && header.replica_of.is_some();
-        let was_passive = std::mem::replace(&mut node.is_passive_replica, is_passive);
+        let has_left_site = !is_passive && self.leaves_passive_zone(sender);
+        let node = self.node_mut(sender);
+        node.is_passive_replica = is_passive;
         if node.has_flag(NodeFlags::NOFAILOVER) != has_flag {
             node.flags.set(NodeFlags::NOFAILOVER, has_flag);
             self.request_save(false);
@@ -85,7 +86,7 @@ impl Cluster {
         let is_active_primary =
             !has_flag && header.replica_of.is_none() && !header.slots.is_empty();
         let (node, me) = (self.node(sender), self.myself());
-        if was_passive
+        if has_left_site
             && is_active_primary
             && node.shard == me.shard
             && is_remote(node, me)
@@ -99,6 +100,21 @@ impl Cluster {
             self.set_site_role(SiteRole::Standby);
             self.outputs.push(Output::SiteRoleChanged(SiteRole::Standby));
         }
+    }
+
+    /// Returns `true` if `key`, which is not passive now, was last seen in a zone that had only
+    /// passive replicas. In any other zone, its flag was the choice of an operator for that node.
+    fn leaves_passive_zone(&mut self, key: NodeKey) -> bool {
+        if !self.node(key).is_passive_replica {
+            return false;
+        }
+        let zone = self.node(key).announce.availability_zone.clone();
+        let is_in_zone = |node: &Node| node.announce.availability_zone == zone;
+        if self.nodes.values().filter(|it| is_in_zone(it)).all(|it| it.is_passive_replica) {
+            let nodes = self.nodes.values_mut().filter(|it| is_in_zone(it));
+            nodes.for_each(|it| it.was_in_passive_zone = true);
+        }
+        std::mem::take(&mut self.node_mut(key).was_in_passive_zone)
     }
 
     /// Returns the epoch in which this replica replaces `primary` without an election.

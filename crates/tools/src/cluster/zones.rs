@@ -21,8 +21,7 @@ pub(super) struct Majority {
 }
 
 /// `strong` is the newest `CLUSTER INFO` if voters elect the primaries. Returns `None` if all nodes
-/// outside a standby site are in one zone, and while a node with a vote is down, because its zone is
-/// then unknown.
+/// outside a standby site are in one zone, and while a node with a vote is down.
 pub(super) fn find_majority(members: &[Member], strong: Option<&Info>) -> Option<Majority> {
     let voting = select(members, |member| match strong {
         Some(info) => info.text("cluster_voters").contains(member.id.as_str()),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio::task::JoinSet;
 use tsubame_base::CompactSort;
+use tsubame_client::{FromReply, Value};
 use tsubame_cluster::{NodeId, SLOTS, SlotSet};
 
 use super::{Connector, Error, Info, Node, Result, Session, wait_for};
@@ -218,6 +219,19 @@ pub(crate) fn check_can_migrate(members: &[Member]) -> Result<()> {
     }
 }
 
+/// Returns the zone of each node that `node` knows, by ID.
+async fn read_zones(node: &Node) -> Result<BTreeMap<String, String>> {
+    type Fields = BTreeMap<String, String>;
+    let shards: Vec<BTreeMap<String, Value>> = node.call("CLUSTER SHARDS", &[]).await?;
+    let mut zones = BTreeMap::new();
+    for nodes in shards.into_iter().filter_map(|mut shard| shard.remove("nodes")) {
+        let nodes = Vec::<Fields>::from_reply(nodes).map_err(|it| Error::Other(it.to_string()))?;
+        let zone = |mut it: Fields| it.remove("id").zip(it.remove("availability-zone"));
+        zones.extend(nodes.into_iter().filter_map(zone));
+    }
+    Ok(zones)
+}
+
 /// The cluster according to one node.
 pub(crate) struct View {
     /// The node itself comes first. Nodes in a handshake are omitted.
@@ -261,6 +275,13 @@ impl Cluster {
         let others = view.members.into_iter().skip(1);
         let tasks: JoinSet<_> = others.map(|member| member.connect(connector.clone())).collect();
         let mut members = tasks.join_all().await;
+        let is_cluster = seed.is_tsubame() && seed.info.text("group_name").is_empty();
+        if is_cluster && !seed.zone.is_empty() && !members.iter().all(Member::is_up) {
+            let zones = read_zones(seed.node()?).await?;
+            for member in members.iter_mut().filter(|it| !it.is_up()) {
+                member.zone = zones.get(member.id.as_str()).cloned().unwrap_or_default();
+            }
+        }
         members.push(seed);
         members.compact_sort_by(|a, b| (&a.ip, a.port, a.id).cmp(&(&b.ip, b.port, b.id)));
         Ok(Self { members })

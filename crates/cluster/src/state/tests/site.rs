@@ -73,13 +73,33 @@ fn promotion_of_one_standby_replica_switches_no_site() {
 }
 
 #[test]
+fn primary_that_missed_the_end_of_a_maintenance_in_another_zone_stays_promotable() {
+    with_seeds(3, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        for (node, zone) in ["a", "b", "c", "b", "c", "a"].into_iter().enumerate() {
+            sim.change_settings(node, |settings| {
+                settings.announce.client.availability_zone = zone.into();
+                settings.replica_no_failover = node == 3;
+            });
+        }
+        sim.run(2000);
+        sim.kill(0);
+        sim.change_settings(3, |settings| settings.replica_no_failover = false);
+        sim.run_until(10_000, |sim| is_primary(sim, 3));
+        sim.restart(0);
+        sim.run_until(10_000, |sim| sim.primary_of(0) == Some(3));
+        assert_eq!(saved_role(&sim, 0), None);
+    });
+}
+
+#[test]
 fn standby_replica_neither_migrates_nor_frees_a_local_one() {
     with_seeds(3, |sim| {
         let mut sim = with_standby(sim);
         [3, 6].into_iter().for_each(|node| sim.kill(node));
         sim.run(15_000);
         for node in [4, 5, 7, 8] {
-            assert_eq!(sim.nodes[node].primary_port, Some(7000 + node as u16 % 3));
+            assert_eq!(sim.nodes[node].primary_port(), Some(7000 + node as u16 % 3));
         }
     });
 }

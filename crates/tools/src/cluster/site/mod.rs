@@ -9,7 +9,7 @@ use super::plan::has_slots;
 use crate::common::topology::Member;
 
 /// Returns `true` if all nodes in the zone of `member` have `cluster-replica-no-failover` and no
-/// slots, unlike some other node. The zone of a node that is down is unknown.
+/// slots, unlike some other node.
 pub(super) fn is_standby(members: &[Member], member: &Member) -> bool {
     let is_passive = |it: &Member| !it.allows_failover && !has_slots(it);
     is_passive(member)
