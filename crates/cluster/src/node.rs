@@ -126,8 +126,9 @@ pub struct Node {
     pub in_sync: Option<InSyncList>,
     /// Its last message has said that its data rules out its election.
     pub is_unfit: bool,
-    /// Its own last heartbeat was that of a replica with `cluster-replica-no-failover`.
-    pub is_passive_replica: bool,
+    /// Set if its last heartbeat was that of a replica with `cluster-replica-no-failover`: the time
+    /// from which a claim of slots cannot be an older message that this heartbeat has overtaken.
+    pub passive_until: Option<Millis>,
     /// When this primary was first seen recovering from its restart.
     pub recovering_since: Option<Millis>,
     pub reports: Vec<FailureReport>,
@@ -173,7 +174,7 @@ impl Node {
             wait_mode: WaitMode::Unknown,
             in_sync: None,
             is_unfit: false,
-            is_passive_replica: false,
+            passive_until: None,
             recovering_since: None,
             reports: Vec::new(),
             last_gossip_serial: 0,

@@ -70,7 +70,8 @@ impl Cluster {
         node.fail_time = if saved.flags.intersects(NodeFlags::FAIL) { now } else { 0 };
         let replica = saved.flags.intersects(NodeFlags::REPLICA) && saved.replica_of.is_some();
         node.config_epoch = if replica { 0 } else { saved.config_epoch };
-        node.is_passive_replica = replica && saved.flags.intersects(NodeFlags::NOFAILOVER);
+        node.passive_until =
+            (replica && saved.flags.intersects(NodeFlags::NOFAILOVER)).then_some(now);
         let key = self.insert_node(node);
         for slot in saved.slots.iter() {
             self.add_slot(key, slot);

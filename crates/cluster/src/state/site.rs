@@ -74,9 +74,14 @@ impl Cluster {
     /// has missed.
     pub(super) fn record_no_failover(&mut self, sender: NodeKey, header: &Header) {
         let has_flag = header.flags.intersects(NodeFlags::NOFAILOVER);
-        let node = self.node_mut(sender);
         let is_passive = has_flag && header.replica_of.is_some();
-        let was_passive = std::mem::replace(&mut node.is_passive_replica, is_passive);
+        let (now, quiet_ms) = (self.now, self.settings.node_timeout / 2);
+        // With consensus, the epochs of a site that was cut off are not comparable.
+        let is_newer = self.is_managed() || header.config_epoch >= self.epoch_of(self.myself);
+        let node = self.node_mut(sender);
+        let until =
+            std::mem::replace(&mut node.passive_until, is_passive.then_some(now + quiet_ms));
+        let was_passive = until.is_some_and(|until| until <= now);
         if node.has_flag(NodeFlags::NOFAILOVER) != has_flag {
             node.flags.set(NodeFlags::NOFAILOVER, has_flag);
             self.request_save(false);
@@ -86,6 +91,7 @@ impl Cluster {
             !has_flag && header.replica_of.is_none() && !header.slots.is_empty();
         let (node, me) = (self.node(sender), self.myself());
         if was_passive
+            && is_newer
             && is_active_primary
             && node.shard == me.shard
             && is_remote(node, me)

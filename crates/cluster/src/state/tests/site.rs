@@ -62,6 +62,22 @@ fn site_that_returns_becomes_the_standby_despite_its_own_elections() {
 }
 
 #[test]
+fn delayed_claim_of_the_old_site_does_not_make_the_new_one_the_standby() {
+    with_seeds(3, |sim| {
+        let mut sim = with_standby(sim);
+        let claim = sim.last_message(6, 0);
+        sim.change_settings(6, |settings| settings.replica_no_failover = false);
+        sim.run(500);
+        fail_over(&mut sim, 6, FailoverMode::Coordinated);
+        sim.change_settings(0, |settings| settings.replica_no_failover = true);
+        sim.run(100);
+        sim.redeliver(claim);
+        sim.run(500);
+        assert_eq!(saved_role(&sim, 6), None);
+    });
+}
+
+#[test]
 fn promotion_of_one_standby_replica_switches_no_site() {
     with_seeds(3, |sim| {
         let mut sim = with_standby(sim);
