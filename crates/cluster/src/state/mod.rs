@@ -494,7 +494,6 @@ impl Cluster {
         let previous = std::mem::replace(&mut self.settings, settings);
         if previous.replica_no_failover != self.settings.replica_no_failover {
             self.drop_contradicted_site_role();
-            self.deferred.broadcast_pong = true;
         }
         self.apply_announce_settings(Some(&previous));
         self.request_state_update();
