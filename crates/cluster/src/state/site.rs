@@ -76,8 +76,13 @@ impl Cluster {
         let has_flag = header.flags.intersects(NodeFlags::NOFAILOVER);
         let is_passive = has_flag && header.replica_of.is_some();
         let has_left_site = !is_passive && self.leaves_passive_zone(sender);
+        let (now, quiet_ms) = (self.now, self.settings.node_timeout / 2);
+        // With consensus, the epochs of a site that was cut off are not comparable.
+        let is_newer = self.is_managed() || header.config_epoch >= self.epoch_of(self.myself);
         let node = self.node_mut(sender);
-        node.is_passive_replica = is_passive;
+        let until =
+            std::mem::replace(&mut node.passive_until, is_passive.then_some(now + quiet_ms));
+        let was_passive = until.is_some_and(|until| until <= now);
         if node.has_flag(NodeFlags::NOFAILOVER) != has_flag {
             node.flags.set(NodeFlags::NOFAILOVER, has_flag);
             self.request_save(false);
@@ -87,6 +92,8 @@ impl Cluster {
             !has_flag && header.replica_of.is_none() && !header.slots.is_empty();
         let (node, me) = (self.node(sender), self.myself());
         if has_left_site
+            && was_passive
+            && is_newer
             && is_active_primary
             && node.shard == me.shard
             && is_remote(node, me)
@@ -105,12 +112,12 @@ impl Cluster {
     /// Returns `true` if `key`, which is not passive now, was last seen in a zone that had only
     /// passive replicas. In any other zone, its flag was the choice of an operator for that node.
     fn leaves_passive_zone(&mut self, key: NodeKey) -> bool {
-        if !self.node(key).is_passive_replica {
+        if self.node(key).passive_until.is_none() {
             return false;
         }
         let zone = self.node(key).announce.availability_zone.clone();
         let is_in_zone = |node: &Node| node.announce.availability_zone == zone;
-        if self.nodes.values().filter(|it| is_in_zone(it)).all(|it| it.is_passive_replica) {
+        if self.nodes.values().filter(|it| is_in_zone(it)).all(|it| it.passive_until.is_some()) {
             let nodes = self.nodes.values_mut().filter(|it| is_in_zone(it));
             nodes.for_each(|it| it.was_in_passive_zone = true);
         }
