@@ -80,7 +80,7 @@ fn sigalrm_logs_thread_states_and_continues() {
     let server = Server::start(&["--threads", "2"]);
     send_signal(&server, "-ALRM");
     // The thread may be waiting or running, so only its name is checked.
-    wait_until("the thread states are logged", || server.log().contains("\nworker-1: "));
+    wait_until("the thread states are logged", || server.log().contains(" # worker-1: "));
     assert_replies(&mut server.client(), &[("PING", "+PONG")]);
 }
 
