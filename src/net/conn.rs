@@ -324,6 +324,11 @@ impl Conn {
         self.hold.offset > 0 || matches!(self.hold, Hold { fence: Some(_), .. })
     }
 
+    /// Returns the log offset that all held output waits for, or 0.
+    pub(super) fn held_offset(&self) -> u64 {
+        self.hold.offset
+    }
+
     pub(super) fn is_held_for_log(&self) -> bool {
         self.hold.offset > 0
     }

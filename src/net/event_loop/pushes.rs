@@ -15,6 +15,7 @@ use tsubame_base::sys::CapacityCheck;
 use tsubame_config::ClientClass;
 
 use super::EventLoop;
+use crate::net::conn::Conn;
 use crate::net::output_queue::BATCH_BYTES_MAX;
 use crate::persistence::reply_release;
 use crate::session::{ClientFlags, ConnId, PushMessage, PushMode, Recipients};
@@ -41,6 +42,8 @@ struct HeldFence {
     turns: u64,
     /// The log offset for which those messages may be held.
     offset: u64,
+    /// `offset` also covers the later output with which those messages are released.
+    is_extended: bool,
     _guard: Arc<dyn Any + Send + Sync>,
 }
 
@@ -171,7 +174,13 @@ impl EventLoop {
     ) {
         let turns = self.pushes.turns + self.pushes.unsent.len() as u64;
         let offset = self.executor.server.offset_of_all_writes();
-        self.pushes.fences.push(HeldFence { posted, turns, offset, _guard: guard });
+        self.pushes.fences.push(HeldFence {
+            posted,
+            turns,
+            offset,
+            is_extended: false,
+            _guard: guard,
+        });
     }
 
     /// Drops the fences whose messages have been sent, as far as the sockets have accepted them.
@@ -184,10 +193,17 @@ impl EventLoop {
             released = reply_release(&server).0;
             self.check_log_waiters();
         }
-        let is_held = |token: &usize| self.conns.get(*token).is_some_and(|it| it.is_held_for_log());
-        let (turns, is_any_held) = (self.pushes.turns, self.log_waiters.iter().any(is_held));
-        self.pushes.fences.retain(|fence| {
-            let has_passed = fence.turns <= turns && (fence.offset <= released || !is_any_held);
+        let held = self.log_waiters.iter().filter_map(|token| self.conns.get(*token));
+        let held_until = held.map(Conn::held_offset).max().unwrap_or(0);
+        let turns = self.pushes.turns;
+        self.pushes.fences.retain_mut(|fence| {
+            // A connection releases its output in at most two parts, so a message that is due may
+            // still wait with a later one.
+            if (1..=released).contains(&fence.offset) && !fence.is_extended {
+                fence.offset = fence.offset.max(held_until);
+                fence.is_extended = true;
+            }
+            let has_passed = fence.turns <= turns && (fence.offset <= released || held_until == 0);
             if has_passed {
                 server.workers.inputs[me].invalidations.record_sent(fence.posted);
             }
