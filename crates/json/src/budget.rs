@@ -29,7 +29,7 @@ pub struct Budget {
     /// on the values and the arguments, not on the layout in memory.
     pub differs_from_redis: bool,
     /// An invalid regular expression matches nothing instead of failing, as it does in Redis.
-    pub(crate) ignores_invalid_patterns: bool,
+    pub ignores_invalid_patterns: bool,
 }
 
 impl Budget {

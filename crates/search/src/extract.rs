@@ -157,6 +157,8 @@ impl<'d> Extractor<'d> {
             Contents::Json(document) => {
                 let mut budget = Budget::proportional();
                 budget.extend_for(document.text_len());
+                // A failure would remove the whole document from an index that is stored.
+                budget.ignores_invalid_patterns = true;
                 let matches = self.paths[index].select(document.root(), &mut budget);
                 let matches = matches.map_err(|error| error.to_string())?;
                 if matches.values().len() == 0 {
