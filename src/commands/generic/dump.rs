@@ -150,7 +150,8 @@ const RESTORE_HISTORY: &[(&str, &str)] = &[
 ];
 
 fn dump(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    check_links_are_shown(cx, args)?;
+    let filter = cx.server.key_filter(cx.client.user.as_deref(), args);
+    check_links_are_shown(&cx.ks, &cx.ks.key(args.at(1)), &filter)?;
     let (key, loader) = (cx.ks.key(args.at(1)), &mut cx.node_loader());
     match cx.ks.read_entry(&key) {
         None => cx.reply.null(),
@@ -198,7 +199,8 @@ fn dump_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn start_pieces(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     cx.client.dump = None;
-    check_links_are_shown(cx, args)?;
+    let filter = cx.server.key_filter(cx.client.user.as_deref(), args);
+    check_links_are_shown(&cx.ks, &cx.ks.key(args.at(1)), &filter)?;
     let Some(found) = cx.ks.read_entry(&cx.ks.key(args.at(1))) else {
         cx.reply.null();
         return Ok(());

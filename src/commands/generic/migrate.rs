@@ -11,6 +11,7 @@ use tsubame_storage::rdb;
 use tsubame_transport::peer::Credentials;
 use tsubame_types::node_tiering::{NodeLoader, ReadMode};
 
+use crate::commands::time_series::check_links_are_shown;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, FindKeys, Flags, Group, KeyFlags,
     KeyPosition, KeyPositions, KeySpec, ManualCx, PendingReply, Run, Stop, int_arg,
@@ -245,10 +246,12 @@ fn serialize_and_lock(
     options: &MigrateOptions,
 ) -> Result<Option<SerializedKeys>, CommandError> {
     let server = cx.server;
+    let filter = server.key_filter(cx.user.as_deref(), args);
     let (names, shards) = keys_and_shards(cx, args, options);
     cx.with_shards(&shards, |ks| {
         let (mut keys, mut requests, mut ids) = (Vec::new(), Vec::new(), Vec::new());
         for key in &names {
+            check_links_are_shown(ks, key, &filter)?;
             if write_restore(server, ks, key, options.replace, &mut requests)? {
                 keys.push(key.bytes.into());
                 ids.push(key.id());

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use tsubame_base::protocol::Args;
+use tsubame_acl::KeyFilter;
 use tsubame_storage::keyspace::{Change, Key, KeyEvent, KeyRef, Keyspace};
 use tsubame_timeseries::{Compaction, Links, Sample, Series};
 use tsubame_types::node_tiering::{NodeError, NodeLoader};
@@ -61,13 +61,16 @@ pub(super) fn names(links: &Links) -> Vec<Name> {
     links.known_source().into_iter().chain(destinations).cloned().collect()
 }
 
-/// Fails if the first argument is a series that is linked to a key which the client may not read.
-/// The `DUMP` payload of a series has those names.
-pub(in crate::commands) fn check_links_are_shown(cx: &Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let filter = cx.server.key_filter(cx.client.user.as_deref(), args);
+/// Fails if `key` is a series that is linked to a key which `filter` hides. The `DUMP` payload of a
+/// series has those names.
+pub(in crate::commands) fn check_links_are_shown(
+    ks: &Keyspace<'_>,
+    key: &Key<'_>,
+    filter: &KeyFilter,
+) -> CommandResult {
     if !filter.shows_all()
-        && let Some(series) = as_series(cx.ks.peek_shared(&Key::new(args.at(1))))
-        && !names(series.links()).iter().all(|name| filter.shows(cx.ks.db, name))
+        && let Some(series) = as_series(ks.peek_shared(key))
+        && !names(series.links()).iter().all(|name| filter.shows(ks.db, name))
     {
         return Err(CommandError::NoPerm(
             "No permissions to read a key of a compaction rule".into(),

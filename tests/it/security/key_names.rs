@@ -281,3 +281,21 @@ fn function_stats_hides_the_arguments_of_a_running_call() {
     let stats = call(client, "FUNCTION STATS");
     assert!(stats.contains(r#""command", ["FCALL", "spin"], "#), "{stats}");
 }
+
+#[test]
+fn series_that_names_a_foreign_key_is_not_migrated() {
+    let (source, target) = (Server::start(&[]), Server::start(&[]));
+    let client = &mut source.client();
+    for line in [
+        "TS.CREATE own:series",
+        "TS.CREATE foreign",
+        "TS.CREATERULE own:series foreign AGGREGATION avg 10",
+        "ACL SETUSER app on nopass +@all -@admin ~own:*",
+        "AUTH app any",
+    ] {
+        assert_eq!(call(client, line), "+OK", "{line}");
+    }
+    let reply = call(client, &format!("MIGRATE 127.0.0.1 {} own:series 0 60000 COPY", target.port));
+    assert!(reply.starts_with("-NOPERM"), "{reply}");
+    assert_eq!(call(&mut target.client(), "DBSIZE"), ":0");
+}
