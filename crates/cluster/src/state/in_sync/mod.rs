@@ -69,11 +69,11 @@ impl Cluster {
         flags
     }
 
-    /// Tells all nodes at once of a change that decides votes or replies.
+    /// Tells all nodes at once of a change that decides votes, replies or the successor at a shutdown.
     pub(super) fn announce_in_sync_flags(&mut self) {
         let state = (self.in_sync_flags(), self.myself().has_flag(NodeFlags::NOFAILOVER));
         let has_changed = self.in_sync.announced.replace(state).is_some_and(|old| old != state);
-        self.deferred.broadcast_pong |= has_changed && self.uses_in_sync_lists();
+        self.deferred.broadcast_pong |= has_changed && !self.is_observer;
     }
 
     pub(super) fn record_in_sync_flags(&mut self, sender: NodeKey, header: &Header) {
