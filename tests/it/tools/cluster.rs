@@ -584,7 +584,8 @@ fn failed_nodes_are_replaced_and_removed() {
     fail(&format!("status {b}"), "problem");
     fail(&format!("remove-node {b} {a} --discard-slots"), "a replica has its data");
     fail(&format!("failover {b} {a}"), "--force");
-    succeed(&format!("failover {b} {a} --force"));
+    fail(&format!("failover {b} {a} --force"), "Name one with --to");
+    succeed(&format!("failover {b} {a} --force --to {d}"));
     succeed(&format!("remove-node {b} {a}"));
     assert_eq!(call_node(&nodes[3], "GET {b}key"), "\"value\"");
 
