@@ -307,6 +307,9 @@ fn status_shows_the_lag_and_the_shards_that_the_site_lacks() {
     fail(&format!("switch-site {seed} west"), "no node in west is replicating");
     succeed(&format!("add-node {seed} {}", sites.address(5)));
     assert_eq!(site()["missing_shards"], json!([]));
+    assert!(
+        sites.status(0)["problems"].to_string().contains("no running replica in the active site")
+    );
 
     let lag = || site()["lag_seconds"].as_f64().expect("a lag");
     wait_until("the site has caught up", || lag() == 0.0);

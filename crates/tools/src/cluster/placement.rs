@@ -115,7 +115,9 @@ pub(super) fn shared_locations(members: &[Member]) -> impl Iterator<Item = Strin
                 })
         };
         let host = is_shared(|member| &member.ip).then_some("host");
-        let location = host.or(is_shared(|member| &member.zone).then_some("zone"))?;
+        // The nodes of a lost site share its zone by design.
+        let shares_zone = replica.is_up() && is_shared(|member| &member.zone);
+        let location = host.or(shares_zone.then_some("zone"))?;
         Some(format!(
             "{} shares the {location} of its primary {}",
             replica.address, primary.address

@@ -126,6 +126,7 @@ impl Diagnosis<'_> {
         let state = self.state_of(primary).map_or("", |it| it.text("cluster_shard_state"));
         let add_replica = format!("add a replica with {}", self.add_node_command());
         let unit = self.pick("shard", "group");
+        let has_standby_site = !site::standby_zones(&self.cluster.members).is_empty();
         let (problem, remedy) = match state {
             _ if !primary.is_up() => ("its primary is unreachable", None),
             "down" => ("its primary has restarted, and no node has been elected", None),
@@ -143,6 +144,10 @@ impl Diagnosis<'_> {
             _ if running < 2 => (
                 "it has no running replica, so it cannot fail over",
                 Some(format!("Start a replica, or {add_replica}")),
+            ),
+            _ if successors.clone().count() == 0 && has_standby_site => (
+                "it has no running replica in the active site, so it cannot fail over",
+                Some(format!("Start a replica there, or {add_replica}")),
             ),
             _ if successors.clone().count() == 0 => (
                 "its running replicas have cluster-replica-no-failover, so it cannot fail over",
