@@ -254,6 +254,7 @@ impl BusHost for Host {
             branch_offset: replication.history().previous.map(|(_, offset)| offset),
             last_change: replication.last_write_offset(offset),
             is_primary: !replication.is_replica(),
+            term: replication.role().term(),
             data_age: replication.data_age_ms(),
             is_streaming: replication.is_link_up(),
             is_loading,

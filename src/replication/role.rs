@@ -25,7 +25,7 @@ pub fn request_role(server: &Server, log: &mut PendingWrites, new: Role) {
             Effect::Follow { is_same_node } => server.follow(new.clone(), is_same_node),
             Effect::ReleaseClients => release_clients(server, log),
             Effect::Promote { term } => promote(server, log, term),
-            Effect::ClaimSlots => claim_slots(server, log),
+            Effect::ClaimSlots => claim_slots(server, log, new.term()),
             Effect::StartTerm(term) => start_term(server, log, term),
         }
     }
@@ -62,11 +62,11 @@ fn promote(server: &Server, log: &mut PendingWrites, term: Option<u64>) {
     server.update_log_state(log);
 }
 
-fn claim_slots(server: &Server, log: &mut PendingWrites) {
+fn claim_slots(server: &Server, log: &mut PendingWrites, term: Option<u64>) {
     let Some(cluster) = server.cluster() else { return };
     let claimed = cluster.with_deferred_save(|cluster, now| {
         // `PSYNC FAILOVER` promotes a server without the consent of the cluster.
-        cluster.role(None).filter(|role| !role.is_replica())?;
+        cluster.role(term).filter(|role| !role.is_replica())?;
         let is_elected = cluster.is_elected();
         cluster.on_promoted(now);
         Some(is_elected)

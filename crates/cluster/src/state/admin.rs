@@ -309,7 +309,7 @@ impl Cluster {
         let populated: Vec<u16> = populated.into_iter().collect();
         let primary = Some(self.primary_of(me));
         self.data.has_shard_data = populated.iter().any(|slot| self.owner(*slot) == primary);
-        if self.node(me).is_replica() || self.is_standby() {
+        if self.node(me).is_replica() || self.is_standby(self.repl.term) {
             return foreign;
         }
         for slot in populated {

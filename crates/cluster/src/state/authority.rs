@@ -21,11 +21,7 @@ pub enum Authority {
     Frozen,
     /// The consensus group decides, but this node has not read its state since it started.
     Unknown,
-    /// `has_term` is set while this node may act as the primary of its shard.
-    Assigned {
-        shards: Arc<[Assignment]>,
-        has_term: bool,
-    },
+    Assigned(Arc<[Assignment]>),
 }
 
 /// The primary and the slots of one shard.
@@ -41,7 +37,7 @@ impl Cluster {
     /// Changes the authority. With `is_unavailable`, the cluster state is `fail`.
     pub fn set_authority(&mut self, authority: Authority, is_unavailable: bool) {
         (self.authority, self.health.is_unavailable) = (authority, is_unavailable);
-        if matches!(self.authority, Authority::Assigned { .. }) {
+        if matches!(self.authority, Authority::Assigned(_)) {
             (self.data.recovery, self.data.deferred_recovery, self.failover.promotion_epoch) =
                 (None, None, None);
             (self.health.last_in_minority, self.health.last_isolated) = (None, None);
@@ -54,7 +50,7 @@ impl Cluster {
 
     /// Returns `true` if the consensus group decides roles and slot ownership.
     pub fn is_managed(&self) -> bool {
-        matches!(self.authority, Authority::Unknown | Authority::Assigned { .. })
+        matches!(self.authority, Authority::Unknown | Authority::Assigned(_))
     }
 
     /// Returns `true` if this node takes part in no change of roles or slot ownership.
@@ -88,7 +84,7 @@ impl Cluster {
         let has_slots = |it: &Assignment| it.primary == *id && !it.slots.is_empty();
         match &self.authority {
             Authority::Gossip | Authority::Frozen => false,
-            Authority::Assigned { shards, .. } if shards.iter().any(has_slots) => {
+            Authority::Assigned(shards) if shards.iter().any(has_slots) => {
                 self.is_blacklisted(id)
             }
             _ => self.removed.contains(id),
@@ -123,13 +119,14 @@ impl Cluster {
         }
     }
 
-    /// Returns `true` if the server must not act as a primary, even if this node is listed as one.
-    pub(super) fn is_standby(&self) -> bool {
+    /// Returns `true` if a server with this `term` must not act as a primary, even if this node is
+    /// listed as one.
+    pub(super) fn is_standby(&self, term: Option<u64>) -> bool {
         match &self.authority {
             Authority::Gossip | Authority::Frozen => false,
             Authority::Unknown => true,
-            Authority::Assigned { shards, has_term } => {
-                !has_term && shards.iter().any(|it| it.shard == self.myself().shard)
+            Authority::Assigned (shards) => {
+                term.is_none() && shards.iter().any(|it| it.shard == self.myself().shard)
             }
         }
     }
@@ -149,7 +146,7 @@ impl Cluster {
     /// Makes the node table match the assignments. Repeated at every tick, because gossip may
     /// discover a primary only later.
     pub(super) fn apply_assignments(&mut self) {
-        let Authority::Assigned { shards, .. } = self.authority.clone() else { return };
+        let Authority::Assigned(shards) = self.authority.clone() else { return };
         let my_slots = self.node(self.primary_of(self.myself)).slots.clone();
         let has_moved = shards.iter().filter(|shard| self.assign_slots(shard)).count() > 0;
         shards.iter().for_each(|shard| self.assign_roles(shard));

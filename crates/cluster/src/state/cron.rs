@@ -67,7 +67,7 @@ impl Cluster {
     /// Requests a role change if the server's role differs from the cluster's. The server always
     /// starts as a primary, and an earlier request may have failed.
     fn check_repl_role(&mut self) {
-        let should_be_primary = self.myself().is_primary() && !self.is_standby()
+        let should_be_primary = self.myself().is_primary() && !self.is_standby(self.repl.term)
             || self.failover.promotion_epoch.is_some();
         if self.repl.is_primary != should_be_primary {
             self.outputs.push(Output::RoleChanged);

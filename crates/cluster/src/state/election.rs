@@ -41,6 +41,8 @@ pub struct ReplState {
     pub last_change: u64,
     /// The server is not replicating from another node.
     pub is_primary: bool,
+    /// The term of the server's [`Role`].
+    pub term: Option<u64>,
     /// Time since the last contact with the primary, or `None` if no sync with it has completed.
     pub data_age: Option<Millis>,
     /// The replication stream from the primary is being received.
@@ -126,7 +128,7 @@ impl Cluster {
     /// Returns the role that the server should have, or `None` to keep the current one because the
     /// primary's address is unknown. `term` is the one that it would have as a primary.
     pub fn role(&self, term: Option<u64>) -> Option<Role> {
-        if self.is_standby() && self.myself().replica_of.is_none() {
+        if self.is_standby(term) && self.myself().replica_of.is_none() {
             return Some(Role::Standby);
         }
         let primary = self.myself().replica_of.filter(|_| self.failover.promotion_epoch.is_none());
@@ -139,7 +141,7 @@ impl Cluster {
         let is_known = !address.ip.is_empty() && port != 0;
         let replica = is_known
             .then(|| Role::Replica(Upstream { id: Some(primary), host: address.ip.clone(), port }));
-        replica.or(self.is_standby().then_some(Role::Standby))
+        replica.or(self.is_standby(term).then_some(Role::Standby))
     }
 
     /// Records that the server has discarded its data for a full sync.

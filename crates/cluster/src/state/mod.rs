@@ -308,6 +308,7 @@ impl Cluster {
                 offset: 0,
                 last_change: 0,
                 is_primary: true,
+                term: None,
                 data_age: None,
                 is_streaming: false,
                 is_loading: false,

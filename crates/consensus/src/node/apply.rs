@@ -179,10 +179,7 @@ impl Consensus {
                 config_epoch: record.config_epoch,
                 slots: record.slots.clone(),
             });
-            Authority::Assigned {
-                shards: shards.collect(),
-                has_term: state.active_term().is_some(),
-            }
+            Authority::Assigned(shards.collect())
         };
         // Gossip continues from the last records, which this node may not have applied yet.
         let last = (state.applied_mode() == Mode::Strong && state.is_current).then(assigned);

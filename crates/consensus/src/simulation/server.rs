@@ -414,6 +414,7 @@ impl BusHost for Server {
             branch_offset: None,
             last_change: offset,
             is_primary,
+            term: data.role.term(),
             data_age: data.is_streaming.then_some(0),
             is_streaming: data.is_streaming,
             is_loading: false,

@@ -389,6 +389,7 @@ impl Simulation {
             offset,
             last_change: offset,
             is_primary: sim_node.primary_port().is_none(),
+            term: None,
             data_age: sim_node.last_primary_contact.map(|last_contact| now - last_contact),
             is_streaming,
             is_loading,
