@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tsubame_storage::extension::{JOURNAL_TAG, UnknownExtension};
 use xxhash_rust::xxh3::Xxh3Default;
 
+use super::seal;
 use crate::persistence::checkpoint::hash_both_ends;
 
 /// One sector, so that an update is atomic.
@@ -46,6 +47,8 @@ pub(super) struct FileIdentity {
     modified: FileTime,
     /// The owner, group, mode and number of links. A change of these explains a later `changed`.
     attributes: [u64; 4],
+    /// See [`seal::sectors`].
+    seal: Option<u64>,
     /// The `ctime`. It is not stored, because a rename changes it.
     #[serde(skip)]
     changed: FileTime,
@@ -77,12 +80,19 @@ impl FileIdentity {
             inode: inode_id(&it),
             modified: (it.mtime(), it.mtime_nsec()),
             attributes: [it.uid().into(), it.gid().into(), it.mode().into(), it.nlink()],
+            seal: seal::sectors(&it),
             changed: changed(&it),
         })
     }
 
     pub(super) fn is_same_file(&self, file: &Metadata) -> bool {
-        (self.inode, self.modified) == (inode_id(file), (file.mtime(), file.mtime_nsec()))
+        let has_time = self.modified == (file.mtime(), file.mtime_nsec());
+        let has_seal = self.has_seal(seal::sectors(file)) && self.len == file.len();
+        self.inode == inode_id(file) && (has_time || has_seal)
+    }
+
+    fn has_seal(&self, seal: Option<u64>) -> bool {
+        seal.is_some() && self.seal == seal
     }
 
     pub(super) fn has_content_of(&self, other: &Self) -> bool {
@@ -141,9 +151,10 @@ impl Header {
         }
         let is_overwritten = journal.written.is_some_and(|written| snapshot.changed > written)
             && snapshot.attributes == base.attributes;
+        let has_times = base.modified == snapshot.modified && !is_overwritten;
         base.has_content_of(snapshot)
-            && (base.inode, base.modified) == (snapshot.inode, snapshot.modified)
-            && !is_overwritten
+            && base.inode == snapshot.inode
+            && (base.has_seal(snapshot.seal) || has_times)
     }
 }
 
@@ -167,6 +178,7 @@ mod tests {
         inode: 7,
         modified: (10, 0),
         attributes: [0, 0, 0o644, 1],
+        seal: None,
         changed: (11, 0),
     };
     const JOURNAL: JournalInode = JournalInode { number: 8, written: Some((20, 0)) };
@@ -196,6 +208,12 @@ mod tests {
         ] {
             assert_eq!(header.continues(journal, snapshot.as_ref()), continues, "{action}");
         }
+        let sealed =
+            Header { base: Some(FileIdentity { seal: Some(40), ..BASE }), ..header.clone() };
+        for (action, seal, continues) in [("touch", Some(40), true), ("cp", None, false)] {
+            let snapshot = FileIdentity { modified: (30, 0), seal, ..touched };
+            assert_eq!(sealed.continues(JOURNAL, Some(&snapshot)), continues, "{action}");
+        }
         let without_base = Header { base: None, ..header };
         assert!(without_base.continues(JOURNAL, None));
         assert!(!without_base.continues(JOURNAL, Some(&BASE)));
@@ -205,8 +223,9 @@ mod tests {
     fn largest_header_fits_its_line() {
         let time = (i64::MIN, i64::MIN);
         let (checksum, len, inode) = (u64::MAX, u64::MAX, u64::MAX);
-        let attributes = [u64::MAX; 4];
-        let base = FileIdentity { checksum, len, inode, modified: time, attributes, changed: time };
+        let (attributes, seal) = ([u64::MAX; 4], Some(u64::MAX));
+        let base =
+            FileIdentity { checksum, len, inode, modified: time, attributes, seal, changed: time };
         let boot_id = Some("f".repeat(36));
         let header =
             Header { base: Some(base), inode, expiry_cutoff_ms: u64::MAX, boot_id, port: u16::MAX };

@@ -7,6 +7,7 @@
 mod file;
 mod guest;
 mod header;
+mod seal;
 pub(super) mod size_limit;
 pub(super) mod start;
 pub(super) mod switch;

@@ -12,7 +12,7 @@ use tsubame_storage::aof::tail;
 
 use super::file::{JournalFile, journal_path, next_path};
 use super::header::{FileIdentity, HEADER_BYTES, Header, JournalInode};
-use super::{Journal, guest, is_wanted};
+use super::{Journal, guest, is_wanted, seal};
 use crate::dispatch::under_barrier;
 use crate::persistence::aof::freshness::{self, NewerData};
 use crate::persistence::aof::load::{BadTail, replay_journal};
@@ -109,6 +109,10 @@ impl JournalStartup {
         }
         let bound = found.map_or_else(|| JournalFile::claim(&self.dump), Ok).and_then(|mut it| {
             it.header.expiry_cutoff_ms = cutoff_ms;
+            // Until the header is written, the seal looks like a change by the user.
+            if !self.has_writes {
+                seal::apply(&self.dump);
+            }
             files.current.insert(it).bind(FileIdentity::of_path(&self.dump)?, &server.config)
         });
         match bound {

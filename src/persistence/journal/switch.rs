@@ -10,7 +10,7 @@ use tsubame_base::sys::{error_text, sync_parent_dir};
 
 use super::file::{JournalFile, journal_path, next_path};
 use super::header::FileIdentity;
-use super::{Journal, guest, is_wanted};
+use super::{Journal, guest, is_wanted, seal};
 use crate::dispatch::Executor;
 use crate::persistence::Persistence;
 use crate::persistence::aof::freshness::{self, NewerData};
@@ -105,6 +105,7 @@ impl<'a> Switch<'a> {
 
     fn install_with_journal(&mut self, snapshot: &Path, mut next: JournalFile) -> io::Result<()> {
         let (server, aof) = (self.server, &Persistence::of(self.server).aof);
+        seal::apply(snapshot);
         let base = FileIdentity::of(&File::open(snapshot)?)?;
         next.bind(Some(base), &server.config)?;
         let rename = || {

@@ -84,9 +84,7 @@ impl Cluster {
         let has_slots = |it: &Assignment| it.primary == *id && !it.slots.is_empty();
         match &self.authority {
             Authority::Gossip | Authority::Frozen => false,
-            Authority::Assigned(shards) if shards.iter().any(has_slots) => {
-                self.is_blacklisted(id)
-            }
+            Authority::Assigned(shards) if shards.iter().any(has_slots) => self.is_blacklisted(id),
             _ => self.removed.contains(id),
         }
     }
@@ -125,7 +123,7 @@ impl Cluster {
         match &self.authority {
             Authority::Gossip | Authority::Frozen => false,
             Authority::Unknown => true,
-            Authority::Assigned (shards) => {
+            Authority::Assigned(shards) => {
                 term.is_none() && shards.iter().any(|it| it.shard == self.myself().shard)
             }
         }

@@ -48,6 +48,9 @@ fn snapshot_that_the_user_replaces_or_deletes_wins() {
 #[test]
 fn journal_survives_what_is_done_to_a_whole_volume() {
     for script in [
+        "touch dump.rdb",
+        "touch -m -d 2020-01-01 dump.rdb; cat dump.rdb >copy",
+        "touch dump.rdb*",
         "chmod 600 dump.rdb",
         "chmod -R u+r .",
         "ln dump.rdb backup",
@@ -61,6 +64,21 @@ fn journal_survives_what_is_done_to_a_whole_volume() {
         assert_eq!(call(&mut server.client(), "INCR a"), ":3", "{script}");
         assert_eq!(call(&mut crash(&mut server, JOURNAL), "INCR a"), ":4", "{script}");
     }
+}
+
+#[test]
+fn snapshot_from_elsewhere_keeps_its_time_and_may_be_touched_while_the_server_runs() {
+    let mut server = killed_after_save();
+    run_shell(&server, "cp dump.rdb copy; touch -d 2020-01-01 copy; mv copy dump.rdb");
+    let dump = server.dir().join("dump.rdb");
+    let read = || (fs::read(&dump).unwrap(), fs::metadata(&dump).unwrap().modified().unwrap());
+    let before = read();
+    server.start_again(JOURNAL);
+    assert_replies(&mut server.client(), &[("INCR a", ":2")]);
+    assert_eq!(read(), before);
+    run_shell(&server, "touch dump.rdb");
+    assert_replies(&mut server.client(), &[("INCR a", ":3")]);
+    assert_replies(&mut crash(&mut server, JOURNAL), &[("INCR a", ":4")]);
 }
 
 #[test]

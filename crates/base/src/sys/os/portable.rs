@@ -2,6 +2,7 @@
 //! describe the differences.
 #![expect(unsafe_code, reason = "replaces the socket behind a borrowed descriptor")]
 
+use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
@@ -170,6 +171,10 @@ pub fn pin_thread(_cpus: impl Iterator<Item = usize>) -> io::Result<()> {
 /// Links may be resolved.
 pub fn program_path() -> io::Result<PathBuf> {
     std::env::current_exe()
+}
+
+pub fn reserve_space(_file: &File, _offset: u64, _len: u64) -> io::Result<()> {
+    Err(unsupported())
 }
 
 pub fn boot_id() -> Option<&'static str> {

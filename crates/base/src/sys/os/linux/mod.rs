@@ -1,6 +1,7 @@
 //! The implementations for Linux. Their documentation applies to the fallbacks too.
 
 mod cgroup;
+mod files;
 mod memory;
 mod net;
 mod process;
@@ -8,6 +9,7 @@ mod threads;
 mod timer;
 
 pub use cgroup::*;
+pub use files::*;
 pub use memory::*;
 pub use net::*;
 pub use process::*;
