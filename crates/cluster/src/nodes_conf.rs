@@ -67,6 +67,8 @@ pub struct NodesConf {
     /// The former addresses of the nodes at which other nodes have answered.
     pub lost_addresses: Vec<(NodeId, Address)>,
     pub site_role: Option<SiteRole>,
+    /// The standby replicas of this shard that have been silent since a takeover in another zone.
+    pub unheard_standbys: Vec<NodeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -186,6 +188,9 @@ impl NodesConf {
         if let Some(role) = self.site_role {
             out.push_str(&format!(" siteRole {}", role.name()));
         }
+        for id in &self.unheard_standbys {
+            out.push_str(&format!(" unheardStandby {id}"));
+        }
         out.push('\n');
         out
     }
@@ -249,6 +254,8 @@ impl NodesConf {
                 let (id, address) = pair[1].split_once('=').filter(|it| !it.1.contains(','))?;
                 self.lost_addresses
                     .push((NodeId::parse(id.as_bytes())?, parse_address(address)?.0));
+            } else if pair[0].eq_ignore_ascii_case("unheardStandby") {
+                self.unheard_standbys.push(NodeId::parse(pair[1].as_bytes())?);
             } else if pair[0].eq_ignore_ascii_case("siteRole") {
                 self.site_role = Some(SiteRole::parse(pair[1].as_bytes())?);
             } else {

@@ -173,6 +173,7 @@ proptest! {
         [last_vote_epoch, shutdown_offset, recovery_offset] in any::<[Option<u64>; 3]>(),
         lost_slots in any_slots(),
         removed in prop::collection::vec(any_id(), 0..3),
+        unheard_standbys in prop::collection::vec(any_id(), 0..3),
         site_role in prop::sample::select(&[None, Some(SiteRole::Active), Some(SiteRole::Standby)][..]),
     ) {
         nodes[0].flags.set(NodeFlags::MYSELF, true);
@@ -188,6 +189,7 @@ proptest! {
             lost_slots,
             removed,
             site_role,
+            unheard_standbys,
         };
         let text = text::normalize_to_string(conf.to_text().as_bytes())?;
         prop_assert_eq!(NodesConf::parse_lines(&text)?, conf);

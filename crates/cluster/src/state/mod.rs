@@ -200,6 +200,8 @@ struct FailoverState {
     cant_failover_reason: Option<election::CantFailoverReason>,
     /// No automatic election starts before this time.
     held_until: Millis,
+    /// No election starts until these nodes have been heard from. See [`Cluster::adopt_epoch`].
+    unheard_standbys: Vec<NodeId>,
 }
 
 /// Counters and times that space out periodic work.

@@ -34,6 +34,7 @@ impl Cluster {
         cluster.current_epoch = conf.current_epoch;
         cluster.removed.clone_from(&conf.removed);
         cluster.site_role = conf.site_role;
+        cluster.failover.unheard_standbys.clone_from(&conf.unheard_standbys);
         for saved in &conf.nodes {
             let key = cluster.load_node(saved);
             if saved.flags.intersects(NodeFlags::MYSELF) {
@@ -146,6 +147,7 @@ impl Cluster {
             lost_slots,
             removed: self.removed.clone(),
             site_role: self.site_role,
+            unheard_standbys: self.unheard_standbys().collect(),
             lost_addresses: (self.nodes.values().filter(|node| node.has_flag(NodeFlags::NOADDR)))
                 .filter_map(|node| Some((node.id, *node.lost_address.clone()?)))
                 .collect(),

@@ -2,6 +2,7 @@
 //! primary. See `docs/internals/standby-site.md`.
 
 use super::{Cluster, Output};
+use crate::NodeId;
 use crate::message::{Header, NodeFlags};
 use crate::node::{Node, NodeKey};
 use crate::settings::Millis;
@@ -73,6 +74,10 @@ impl Cluster {
     /// Records the flag `NOFAILOVER` of a heartbeat, and follows a switch of sites that this node
     /// has missed.
     pub(super) fn record_no_failover(&mut self, sender: NodeKey, header: &Header) {
+        let id = self.node(sender).id;
+        if self.failover.unheard_standbys.extract_if(.., |it| *it == id).count() > 0 {
+            self.request_save(false);
+        }
         let has_flag = header.flags.intersects(NodeFlags::NOFAILOVER);
         let is_passive = has_flag && header.replica_of.is_some();
         let has_left_site = !is_passive && self.leaves_passive_zone(sender);
@@ -132,12 +137,29 @@ impl Cluster {
     }
 
     /// Takes the current epoch of another node. After a takeover, an election could undo it in the
-    /// new epochs, so this node first allows time to learn whether its own shard is affected.
+    /// new epochs, so this node first allows time to learn whether its own shard is affected. The
+    /// link may reach only some nodes of the other site, so it also waits for its standby replicas.
     pub(super) fn adopt_epoch(&mut self, epoch: u64) {
         if epoch.saturating_sub(self.current_epoch) > TAKEOVER_EPOCH_GAP / 2 {
             self.failover.held_until = self.now + self.settings.node_timeout;
+            let me = self.myself();
+            let is_standby = |node: &&Node| {
+                node.shard == me.shard && node.passive_until.is_some() && is_remote(node, me)
+            };
+            let standbys = Vec::from_iter(self.nodes.values().filter(is_standby).map(|it| it.id));
+            let unheard = &mut self.failover.unheard_standbys;
+            unheard.retain(|id| !standbys.contains(id));
+            unheard.extend(standbys);
         }
         self.current_epoch = self.current_epoch.max(epoch);
+    }
+
+    /// Iterates over the standby replicas that may have taken over this shard without the knowledge
+    /// of this node.
+    pub(super) fn unheard_standbys(&self) -> impl Iterator<Item = NodeId> {
+        let is_peer =
+            |id: &NodeId| self.find(id).is_some_and(|it| self.same_shard(it, self.myself));
+        self.failover.unheard_standbys.iter().copied().filter(is_peer)
     }
 }
 

@@ -176,7 +176,7 @@ impl Cluster {
         if other.config_epoch != me.config_epoch || !other.is_primary() || !me.is_primary() {
             return;
         }
-        if self.may_be_replaced() {
+        if self.may_be_replaced() || self.unheard_standbys().next().is_some() {
             return; // A later heartbeat detects the collision again.
         }
         if other.id <= me.id {

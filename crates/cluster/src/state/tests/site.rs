@@ -61,6 +61,34 @@ fn site_that_returns_becomes_the_standby_despite_its_own_elections() {
     });
 }
 
+/// The first shard has no link to the new site. Its voters have the new epochs, but not the claim.
+#[test]
+fn site_that_returns_over_a_partial_link_wins_no_shard_back() {
+    with_seeds(12, |sim| {
+        let mut sim = with_standby(sim);
+        sim.partition = (6..9).collect();
+        sim.change_settings(6, |settings| settings.replica_no_failover = false);
+        fail_over(&mut sim, 6, FailoverMode::Takeover);
+        let old_site = (0..6).flat_map(|old| (6..9).map(move |new| (old, new)));
+        sim.blocked_pairs = old_site.filter(|pair| *pair != (5, 8)).collect();
+        sim.partition.clear();
+        sim.run(5000);
+        assert!(sim.nodes[3].saved.current_epoch > 1 << 20);
+        sim.kill(3);
+        sim.restart(3);
+        sim.run(5000);
+        sim.kill(0);
+        sim.run(15_000);
+        assert!(!is_primary(&sim, 3));
+        sim.blocked_pairs.clear();
+        sim.restart(0);
+        sim.run_until(20_000, |sim| is_healthy(sim) && sim.primary_of(3) == Some(6));
+        assert!(is_primary(&sim, 6));
+        sim.run(2000);
+        assert!(sim.nodes.iter().all(|node| node.saved.unheard_standbys.is_empty()));
+    });
+}
+
 #[test]
 fn delayed_claim_of_the_old_site_does_not_make_the_new_one_the_standby() {
     with_seeds(3, |sim| {
