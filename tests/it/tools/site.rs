@@ -222,6 +222,13 @@ impl Sites {
         let parts = ["Any acknowledged writes after", "nothing for at least", "Is it stopped?"];
         assert!(!output.status.success() && parts.iter().all(|it| text.contains(it)), "{text}");
 
+        // The tool may be interrupted at any node of its first step.
+        for node in west.clone() {
+            assert_eq!(call_node(&self.nodes[node], "CLUSTER SITE ACTIVE"), "+OK");
+            let remedies = self.status(west.start)["remedies"].to_string();
+            let (all, with_site) = (remedies.matches("recover"), remedies.matches("--site west"));
+            assert!(remedies.contains("recover") && all.count() == with_site.count(), "{remedies}");
+        }
         let interrupted = spawn(&format!("{recover} --yes"));
         wait_until("a replica is promoted", || {
             west.clone().any(|at| self.info(at, "role") == "master")

@@ -48,6 +48,10 @@ impl Cluster {
             && node.replica_of.is_some_and(|primary| is_remote(node, self.node(primary)))
     }
 
+    pub fn site_role(&self) -> Option<SiteRole> {
+        self.site_role
+    }
+
     /// Saves the role of this node. The caller changes the setting to match it.
     pub fn set_site_role(&mut self, role: SiteRole) {
         if self.site_role.replace(role) != Some(role) {

@@ -317,6 +317,9 @@ fn write_replica_wait_fields(out: &mut InfoWriter<'_>) {
             let blocker = cluster.failover_blocker(cluster.my_key());
             out.field("replica_failover_blocker", blocker.map_or("none", |it| it.name()));
         }
+        if let Some(role) = cluster.site_role() {
+            out.field("site_role", role.name());
+        }
         out.field("stale_promotions", cluster.stats().stale_promotions);
     });
     out.field("last_slow_replica", &*server.replication.last_slow_replica.lock());
