@@ -56,7 +56,10 @@ impl Cluster {
         self.resend_paused_offset();
         match self.is_managed() {
             true => self.apply_assignments(),
-            false => self.handle_replica_migration(),
+            false => {
+                self.leave_shard_if_replaced();
+                self.handle_replica_migration();
+            }
         }
         self.check_repl_role();
         if !self.health.ok {

@@ -42,6 +42,7 @@ mod replacement;
 mod restart;
 mod site;
 mod slots;
+mod split;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -107,6 +108,8 @@ pub enum Output {
     RoleChanged,
     /// Replies must wait for the replicas that [`Cluster::awaited_replicas`] returns.
     AwaitedReplicasChanged,
+    /// This primary has left its shard to a successor. The replies that are held must not be sent.
+    ShardLeft,
     /// Pause writes for at most `timeout_ms`, then call [`Cluster::on_writes_paused`].
     PauseWrites {
         timeout_ms: Millis,
@@ -202,6 +205,8 @@ struct FailoverState {
     held_until: Millis,
     /// No election starts until these nodes have been heard from. See [`Cluster::adopt_epoch`].
     unheard_standbys: Vec<NodeId>,
+    /// Since when this primary has kept slots although its shard has a newer one.
+    replaced_since: Option<Millis>,
 }
 
 /// Counters and times that space out periodic work.

@@ -153,6 +153,35 @@ fn no_single_fault_during_a_slot_migration_loses_an_acknowledged_write() {
     });
 }
 
+/// With five primaries, the majority replaces the target and never hears of its claim.
+#[test]
+fn partition_that_leaves_the_target_with_the_source_loses_no_write_and_no_slot() {
+    with_seeds(12, |sim| {
+        let mut sim = sim.form_cluster(5);
+        for node in 5..10 {
+            sim.add_node(|_| {});
+            sim.meet(0, node);
+        }
+        sim.run(4000);
+        (5..10).for_each(|node| sim.replicate_from(node, node % 5));
+        sim.run_until(10_000, |sim| (0..5).all(|node| copies(sim, node) == 2));
+        sim.start_migration(0, 1, [1, 0, 5000]);
+        let step = [Step::Requested, Step::Granted, Step::Ended][sim.rng.random_range(0..3)];
+        while sim.migration.as_ref().unwrap().step < step {
+            sim.step();
+        }
+        sim.partition = [0, 1].into_iter().chain(sim.rng.random_bool(0.7).then_some(5)).collect();
+        sim.run(5 * NODE_TIMEOUT);
+        assert!(is_primary(&sim, 6));
+        sim.partition.clear();
+        sim.run(5 * NODE_TIMEOUT);
+        sim.run_until(10 * NODE_TIMEOUT, |sim| {
+            is_healthy(sim) && sim.migration.as_ref().unwrap().are_slots_served()
+        });
+        assert_eq!(sim.migration.as_ref().unwrap().lost_writes(&sim), []);
+    });
+}
+
 #[test]
 fn asynchronous_primary_loses_writes_in_a_partition() {
     with_seeds(1, |sim| {

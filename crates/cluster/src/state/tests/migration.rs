@@ -102,6 +102,10 @@ impl Simulation {
         self.migration = Some(migration);
     }
 
+    pub(super) fn discard_held_writes(&mut self, node: usize) {
+        self.migration.iter_mut().for_each(|it| it.servers[node].held.clear());
+    }
+
     fn owns(&self, node: usize, slot: u16) -> bool {
         self.nodes[node].cluster.myself().slots.contains(slot)
     }
