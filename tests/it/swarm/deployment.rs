@@ -7,7 +7,7 @@ use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use super::plan::{Feature, Plan};
-use super::tier;
+use super::{site, tier};
 use crate::backup::Storage;
 use crate::memory::database_limits::parse_stat;
 use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode, free_port};
@@ -164,6 +164,7 @@ pub(super) struct Deployment<'a> {
     redirections: Arc<RwLock<()>>,
     /// The addresses of the members of a replication group. Without them, a server is standalone.
     pub(super) group_members: Vec<String>,
+    pub(super) site_switches: usize,
     /// Declared after the servers, so that they end before their storage is removed.
     pub(super) backup: Option<Storage>,
 }
@@ -185,6 +186,7 @@ impl<'a> Deployment<'a> {
             primary,
             redirections,
             group_members,
+            site_switches: 0,
             backup,
         };
         for node in 0..this.primary_of.len() {
@@ -341,6 +343,9 @@ impl<'a> Deployment<'a> {
         if let Some(Storage { url, .. }) = &self.backup {
             options.extend(command!["--backup-url", url, "--backup-snapshot-interval", 2]);
         }
+        if self.plan.has(Feature::StandbySite) {
+            options.extend(site::options(node, self.site_switches));
+        }
         if !self.group_members.is_empty() {
             options.extend(command![
                 "--group-name",
@@ -482,7 +487,7 @@ fn cluster_is_stable(port: u16) -> Result<(), String> {
     }
     let has_state = |name| state.contains(&format!("cluster_shard_state:{name}"));
     let is_async = !has_state("") || state.contains("cluster_consistency:async");
-    if !is_async && !has_state("serving") && !has_state("in-sync") {
+    if !is_async && !["serving", "in-sync", "standby"].into_iter().any(has_state) {
         return Err(format!("the node on port {port} is not in sync: {state}"));
     }
     // Only the first list has an import that the source has not started yet.

@@ -22,6 +22,7 @@ mod plan;
 mod pubsub;
 mod search;
 mod shared_config;
+mod site;
 mod sketches;
 mod tier;
 mod time_series;
@@ -61,6 +62,12 @@ fn features_in_random_combination_lose_no_data() {
 #[ignore = "slow"]
 fn features_in_a_replication_group_lose_no_data() {
     run_seed(plan::GROUP_SEED);
+}
+
+#[test]
+#[ignore = "slow"]
+fn features_with_a_standby_site_lose_no_data() {
+    run_seed(plan::SITE_SEED);
 }
 
 fn run_seed(seed: u64) {

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use super::deployment::{Deployment, Router, call_once, eventually, info, limit_memory, text};
 use super::plan::{Feature, Persistence, Plan, slot_of};
 use super::workload::{TRANSFER_LOOP, transfer_script};
-use super::{full_disk, key_migration, shared_config, tier};
+use super::{full_disk, key_migration, shared_config, site, tier};
 use crate::support::Server;
 
 /// Ends a phase whose features slow the clients down.
@@ -77,6 +77,11 @@ impl<'a> Operator<'a> {
             }
             self.operate(deployment);
             self.let_clients_run(8);
+        }
+        if self.plan.has(Feature::StandbySite)
+            && (deployment.site_switches == 0 || self.rng.random())
+        {
+            site::switch(deployment);
         }
         for server in &mut deployment.servers {
             assert!(!server.has_exited(), "the server on port {} has crashed", server.port);

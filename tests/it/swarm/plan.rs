@@ -14,6 +14,9 @@ const STRONG_SEED: u64 = 3;
 /// This seed always enables [`Feature::Group`]. CI runs it beside the others.
 pub(super) const GROUP_SEED: u64 = 0;
 
+/// Every tenth seed from this one enables [`Feature::StandbySite`]. CI runs it beside the others.
+pub(super) const SITE_SEED: u64 = 9;
+
 /// Declares [`Feature`] together with the list of its variants.
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident,)+) => {
@@ -101,6 +104,8 @@ features! {
     Feed,
     /// Native snapshots, for files and full syncs.
     Native,
+    /// The replicas of a cluster form a standby site, and the operator switches between the sites.
+    StandbySite,
 }
 
 use Feature::*;
@@ -128,18 +133,21 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn random(seed: u64, rng: &mut StdRng) -> Self {
         let is_on = |feature: &Feature| {
-            ![Strong, Group, DatabaseLimits, Feed, Native].contains(feature)
+            ![Strong, Group, DatabaseLimits, Feed, Native, StandbySite].contains(feature)
                 && rng.random_bool(feature.probability())
         };
         let mut features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
         features.extend(required_features());
         features.extend((seed == STRONG_SEED).then_some(Strong));
         features.extend((seed == GROUP_SEED).then_some(Group));
+        features.extend((seed % 10 == SITE_SEED).then_some(StandbySite));
         if features.contains(&Group) {
-            features.retain(|feature| !feature.needs_cluster() && *feature != Strong);
+            features.retain(|feature| {
+                !feature.needs_cluster() && ![Strong, StandbySite].contains(feature)
+            });
             features.insert(Replicas);
         }
-        if features.contains(&Strong) {
+        if features.contains(&Strong) || features.contains(&StandbySite) {
             features.extend([Replicas, SlotMigration]);
             features.remove(&KeyMigration);
         }

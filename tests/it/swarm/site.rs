@@ -1,0 +1,30 @@
+//! A standby site: the first primaries are in one zone, and their replicas in another.
+
+use super::deployment::{Command, Deployment, command, eventually, info};
+use crate::tools::cluster::{finish, spawn};
+
+const ZONES: [&str; 2] = ["east", "west"];
+
+/// Returns the options of a node. They follow the last switch, as the guide advises.
+pub(super) fn options(node: usize, switches: usize) -> Command {
+    let site = node / 2;
+    let is_standby = if site == switches % 2 { "no" } else { "yes" };
+    command!["--availability-zone", ZONES[site], "--cluster-replica-no-failover", is_standby]
+}
+
+/// Moves all primaries to the other site.
+pub(super) fn switch(deployment: &mut Deployment<'_>) {
+    deployment.wait_until_stable();
+    deployment.site_switches += 1;
+    let zone = ZONES[deployment.site_switches % 2];
+    println!("  switch-site {zone}");
+    eventually(|| {
+        let report = finish(spawn(&format!("switch-site 127.0.0.1:{} {zone}", deployment.port(0))));
+        report["error"].as_str().map_or(Ok(()), |error| Err(error.to_owned()))
+    });
+    deployment.wait_until_stable();
+    for node in deployment.primaries() {
+        assert_eq!(ZONES[node / 2], zone);
+        assert_eq!(info(deployment.port(node), "site_role"), "active");
+    }
+}
