@@ -325,10 +325,6 @@ impl BusHost for Host {
         on_worker(&self.server, move |executor| executor.with_barrier(hold).flatten());
     }
 
-    fn shard_left(&self) {
-        self.server.disconnect_all_clients(" in its former shard");
-    }
-
     fn site_role_changed(&self, role: tsubame_cluster::state::SiteRole) {
         super::site::apply_role(&self.server.config, role);
     }

@@ -29,7 +29,7 @@ pub fn reconcile_slots_with_keys(executor: &mut Executor) {
     let Some(cluster) = server.sharding() else { return };
     if !server.replication.is_replica() {
         // The keys of a failed import belong to foreign slots, and are dropped below.
-        server.slot_migrations.finish_orphaned_imports(&mut executor.effects.log, &cluster.map());
+        server.slot_migrations.finish_orphaned_imports(&mut executor.effects.log, cluster);
         server.hide_importing_slots();
     }
     let store = &server.engine.store;
@@ -38,8 +38,9 @@ pub fn reconcile_slots_with_keys(executor: &mut Executor) {
         data.dbs().values().any(|db| db.slot_len(*slot) > 0)
     };
     let populated: Vec<u16> = (0..SLOTS).filter(is_populated).collect();
+    let term = server.replication.role().term();
     let foreign =
-        cluster.with_deferred_save(|cluster, _| cluster.verify_slots_with_data(populated));
+        cluster.with_deferred_save(|cluster, _| cluster.verify_slots_with_data(populated, term));
     cluster.add_pending_deletions(&foreign);
     drop_slots(&server, &foreign);
     repeat_slot_drops(&server);

@@ -74,10 +74,11 @@ fn claim_slots(server: &Server, log: &mut PendingWrites, term: Option<u64>) {
     let Some(is_elected) = claimed else { return };
     server.update_awaited_replicas();
     for import in server.slot_migrations.active_imports().iter().filter(|_| is_elected) {
-        let slots = import.slots().collect();
-        cluster.with_deferred_save(|cluster, _| cluster.claim_imported_slots(&slots));
+        let (slots, is_claimed) =
+            (import.slots().collect(), import.is_claimed.load(Ordering::Relaxed));
+        cluster.with_deferred_save(|cluster, _| cluster.claim_imported_slots(&slots, is_claimed));
     }
-    for unfinished in server.slot_migrations.finish_orphaned_imports(log, &cluster.map()) {
+    for unfinished in server.slot_migrations.finish_orphaned_imports(log, cluster) {
         cluster.add_pending_deletions(&unfinished);
     }
     drop_slots(server, &cluster.inherited_pending_deletions());

@@ -112,7 +112,7 @@ impl Server {
     }
 
     /// Keeps all held replies from being sent after a demotion. `detail` is for the log.
-    pub fn disconnect_all_clients(&self, detail: &str) {
+    pub(super) fn disconnect_all_clients(&self, detail: &str) {
         tracing::warn!("Disconnecting all clients: this node was demoted{detail}");
         // A reply may still be on its way to any connection. Workers check the `killed` flag after
         // they have read the release offset.

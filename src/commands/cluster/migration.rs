@@ -303,6 +303,10 @@ fn apply_logged_import(cx: &mut Cx<'_>, args: &Args<'_>) -> Option<()> {
             source,
             ranges.collect(),
         );
+    } else if args.is(2, "request-failover") {
+        let (name, imports) =
+            (NodeId::parse(value_after("name")?.1)?, server.slot_migrations.active_imports());
+        imports.iter().find(|it| it.name == name)?.is_claimed.store(true, Ordering::Relaxed);
     } else if args.is(2, "finish") {
         let (name, state) = (NodeId::parse(value_after("name")?.1)?, value_after("state")?.1);
         let message = value_after("message").map_or(&b""[..], |it| it.1);
@@ -376,7 +380,7 @@ fn end_import(
 /// EXPORT, with which a target asks this node to be the source.
 fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.client.flags.intersects(ClientFlags::REPLAY) {
-        // Only the start and the end of an import matter here. Other records are ignored.
+        // Only the start, the claim and the end of an import matter here. Other records are ignored.
         _ = apply_logged_import(cx, args);
         return Ok(());
     }

@@ -16,7 +16,8 @@ pub(super) struct Handover {
     _pause: WritePause,
 }
 
-struct WritePause(Arc<Server>);
+/// Suspends writes until it is dropped.
+pub(super) struct WritePause(Arc<Server>);
 
 /// Returns the term in which a migration begins, or `None` without strong consistency.
 pub(super) async fn current_term(server: &Server) -> Result<Option<u64>, ConsensusError> {
@@ -42,11 +43,17 @@ impl Handover {
         let Some((consensus, term)) = server.consensus().zip(term) else {
             return server.strong().map_or(Ok(None), |_| Err(ConsensusError::Conflict));
         };
-        server.pause.acquire(PausePurpose::SlotMigration, PauseKind::Write);
-        let _pause = WritePause(server.clone());
+        let _pause = WritePause::begin(server);
         // Waits for the writes that are already running.
         under_barrier(server, |_| {}).await.ok_or(ConsensusError::NotPrimary)?;
         Ok(Some(Self { fence: consensus.fence(job.name, term, time_limit(server)).await?, _pause }))
+    }
+}
+
+impl WritePause {
+    pub(super) fn begin(server: &Arc<Server>) -> Self {
+        server.pause.acquire(PausePurpose::SlotMigration, PauseKind::Write);
+        Self(server.clone())
     }
 }
 

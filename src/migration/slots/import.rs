@@ -15,12 +15,12 @@ use tsubame_cluster::SlotSet;
 use tsubame_cluster::import_limit::{NO_ROOM_FOR_IMPORT, import_memory_max};
 use tsubame_consensus::ConsensusError;
 use tsubame_storage::oplog::{
-    BatchLimits, LogFormat, RecordBatch, RecordKind, UnitDecoder, write_command,
+    BatchLimits, LogFormat, PendingWrites, RecordBatch, RecordKind, UnitDecoder, write_command,
 };
 use tsubame_transport::socket::Socket;
 use tsubame_transport::stream::Stream;
 
-use super::handover::{self, Handover};
+use super::handover::{self, Handover, WritePause};
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::{feeds, syncslots_command};
 use crate::dispatch::{
@@ -33,7 +33,7 @@ use crate::server::command::{Flags, Stop};
 use crate::server::replication::TSUBAME_CAPA;
 use crate::server::search::{Entries, MERGE_COMMAND};
 use crate::server::slot_migrations::{
-    DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_finish,
+    DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_claim, propagate_finish,
 };
 use crate::server::{Client, PausePurpose, RejectReason, Server};
 use crate::session::{ClientFlags, ClientInfo};
@@ -589,6 +589,7 @@ impl Import {
             }
             ("paused", MigrationState::WaitingForPaused) => {
                 self.resolve_definitions().await?;
+                self.log_claim().await?;
                 self.wait_for_durability().await?;
                 self.check_size(0).await?;
                 self.handover = Handover::begin(&self.server, &job, self.term).await?;
@@ -620,6 +621,23 @@ impl Import {
         write_command(&mut command, [MERGE_COMMAND.as_bytes(), &entries.encode()].into_iter());
         decoder.input().extend_from_slice(&command);
         self.apply(&mut decoder).await.map(drop)
+    }
+
+    /// Makes a replica that replaces this node keep the keys until the source's decision is known.
+    async fn log_claim(&self) -> Result<(), ImportError> {
+        if !waits_for_replicas(&self.server) {
+            return Ok(());
+        }
+        let name = self.job.name;
+        let logged = on_worker(&self.server, move |executor| {
+            if must_wait_for_pause(&executor.server) {
+                return Err(Stop::Retry);
+            }
+            executor.with_barrier(|executor| {
+                log_as_primary(executor, |log| propagate_claim(log, &name))
+            })
+        });
+        logged.await.ok_or(ImportError::ShuttingDown)
     }
 
     /// Waits until the replicas and the AOF have everything that was imported. The source has
@@ -693,7 +711,8 @@ impl Import {
                 if !map.is_some_and(|map| job.slots().all(|slot| map.is_owned_by_my_shard(slot))) {
                     return Err(ImportError::GrantExpired);
                 }
-                record_success(executor, &job);
+                log_success(executor, &job);
+                show_keys(&executor.server, &job);
                 Ok(())
             })
         });
@@ -705,6 +724,8 @@ impl Import {
         let (job, is_tsubame) = (self.job.clone(), self.info.is_tsubame.load(Ordering::Relaxed));
         let timeout_ms = self.server.config.cluster_manual_failover_timeout.get_ms();
         let deadline = self.granted_at.map(|at| at + Duration::from_millis(timeout_ms / 2));
+        let pause = waits_for_replicas(&self.server).then(|| WritePause::begin(&self.server));
+        let is_paused = pause.is_some();
         let claimed = on_worker(&self.server, move |executor| {
             // An unsuccessful manual failover may have delayed this node.
             if deadline.is_some_and(|deadline| Instant::now() > deadline) {
@@ -714,14 +735,40 @@ impl Import {
                 return Err(Stop::Retry);
             }
             executor.with_barrier(|executor| {
-                claim_slots(executor, &job)?;
+                let claimed_at = claim_slots(&executor.server, &job)?;
+                if !is_paused {
+                    log_success(executor, &job);
+                }
                 if !is_tsubame {
                     feeds::capture_gaps(executor);
                 }
-                Ok(())
+                Ok(claimed_at)
             })
         });
-        claimed.await.ok_or(ImportError::ShuttingDown)?
+        let claimed_at = claimed.await.ok_or(ImportError::ShuttingDown)??;
+        if is_paused {
+            self.finish_when_confirmed(claimed_at).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until a majority knows of the claim, and then logs the end of the import. A restart or
+    /// a successor logs it otherwise.
+    async fn finish_when_confirmed(&self, claimed_at: u64) {
+        let Some(cluster) = self.server.cluster() else { return };
+        while !self.server.is_stopping()
+            && cluster.with_deferred_save(|it, now| it.awaits_claim_confirmation(now, claimed_at))
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let job = self.job.clone();
+        _ = on_worker(&self.server, move |executor| {
+            if must_wait_for_pause(&executor.server) {
+                return Err(Stop::Retry);
+            }
+            executor.with_barrier(|executor| log_success(executor, &job))
+        })
+        .await;
     }
 }
 
@@ -735,35 +782,45 @@ fn check_job(job: &SlotMigration) -> Result<(), ImportError> {
     }
 }
 
-/// Claims the slots. The caller holds the global barrier, so the end of the import is logged before
-/// any new write to them.
-fn claim_slots(executor: &mut Executor, job: &SlotMigration) -> Result<(), ImportError> {
-    let server = executor.server.clone();
+fn waits_for_replicas(server: &Server) -> bool {
+    server.cluster().is_some_and(|cluster| cluster.read(|it| it.waits_for_replicas()))
+}
+
+/// Claims the slots, and returns the time on the cluster's clock. The caller holds the global barrier,
+/// and logs the end of the import before any new write to them.
+fn claim_slots(server: &Server, job: &SlotMigration) -> Result<u64, ImportError> {
     check_job(job)?;
     let cluster = server.cluster().ok_or(ImportError::SourceNotOwner)?;
-    let is_claimed = cluster.with_deferred_save(|cluster, now| {
+    let claimed_at = cluster.with_deferred_save(|cluster, now| {
         let source = cluster.find(&job.source);
         let is_owned_by_source = job.slots().all(|slot| cluster.owner(slot) == source);
         let may_claim = source.is_some()
             && is_owned_by_source
             && !cluster.myself().is_replica()
             && !cluster.is_managed()
-            && cluster.is_view_current(now);
+            && cluster.is_view_current(now)
+            && cluster.may_take_epoch();
         if may_claim {
             cluster.claim_slots(job.slots());
         }
-        may_claim
+        may_claim.then_some(now)
     });
-    if !is_claimed {
-        return Err(ImportError::SourceNotOwner);
-    }
-    record_success(executor, job);
-    Ok(())
+    claimed_at.inspect(|_| show_keys(server, job)).ok_or(ImportError::SourceNotOwner)
 }
 
-/// Makes the imported keys visible, here and on the replicas. The caller holds the global barrier.
-fn record_success(executor: &mut Executor, job: &SlotMigration) {
-    propagate_finish(&mut executor.effects.log, &job.name, MigrationState::Success, "");
+fn show_keys(server: &Server, job: &SlotMigration) {
     job.set_state(MigrationState::Success);
-    executor.server.hide_importing_slots();
+    server.hide_importing_slots();
+}
+
+/// Makes the imported keys visible on the replicas. The caller holds the global barrier.
+fn log_success(executor: &mut Executor, job: &SlotMigration) {
+    log_as_primary(executor, |log| propagate_finish(log, &job.name, MigrationState::Success, ""));
+}
+
+/// The log of a node that has been demoted meanwhile belongs to its new primary.
+fn log_as_primary(executor: &mut Executor, write: impl FnOnce(&mut PendingWrites)) {
+    if !executor.server.replication.is_replica() {
+        write(&mut executor.effects.log);
+    }
 }

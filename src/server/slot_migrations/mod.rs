@@ -147,6 +147,8 @@ pub struct SlotMigration {
     pub(crate) lacks_memory: AtomicBool,
     /// An operator has cancelled this import on the target.
     pub(crate) is_cancelled: AtomicBool,
+    /// The primary that runs this import has asked the source for the slots.
+    pub(crate) is_claimed: AtomicBool,
 }
 
 impl SlotMigration {
@@ -184,6 +186,7 @@ impl SlotMigration {
             is_flushed: AtomicBool::new(false),
             lacks_memory: AtomicBool::new(false),
             is_cancelled: AtomicBool::new(false),
+            is_claimed: AtomicBool::new(false),
         }
     }
 
@@ -387,8 +390,20 @@ impl SlotMigrations {
 
     /// Finishes the tracked imports that no primary runs any more, after a promotion or a restart,
     /// and propagates that to the replicas. Returns the slots of those that failed. An import whose
-    /// slots this shard owns has succeeded, and its keys must stay.
-    pub fn finish_orphaned_imports(&self, log: &mut PendingWrites, map: &SlotMap) -> Vec<SlotSet> {
+    /// slots this shard owns has succeeded, and its keys must stay. One with open slots is undecided.
+    pub fn finish_orphaned_imports(
+        &self,
+        log: &mut PendingWrites,
+        cluster: &ClusterHandle,
+    ) -> Vec<SlotSet> {
+        let map = cluster.map();
+        let is_decided = |migration: &Arc<SlotMigration>| {
+            let is_open = migration.slots().any(|slot| map.is_open(slot));
+            if is_open {
+                cluster.with_deferred_save(|it, _| it.watch_import(&migration.slots().collect()));
+            }
+            !is_open
+        };
         let is_on_primary = |migration: &Arc<SlotMigration>| {
             migration.progress().state == MigrationState::OnPrimary
         };
@@ -403,7 +418,12 @@ impl SlotMigrations {
             propagate_finish(log, &migration.name, state, message);
             missing
         };
-        self.active_imports().into_iter().filter(is_on_primary).map(end).collect()
+        self.active_imports()
+            .into_iter()
+            .filter(is_on_primary)
+            .filter(is_decided)
+            .map(end)
+            .collect()
     }
 
     fn add(&self, job: Arc<SlotMigration>, len_max: usize) {
@@ -495,6 +515,14 @@ impl Server {
         if is_import {
             self.hide_importing_slots();
         }
+    }
+}
+
+/// Tells the replicas that this node is about to ask the source for the slots.
+pub(crate) fn propagate_claim(log: &mut PendingWrites, name: &NodeId) {
+    if log.is_enabled {
+        let words = ["CLUSTER", "SYNCSLOTS", "REQUEST-FAILOVER", "NAME", name.as_str()];
+        log.push(0, words.into_iter().map(str::as_bytes));
     }
 }
 

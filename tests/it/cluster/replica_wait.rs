@@ -6,6 +6,7 @@ use rustix::process::Signal;
 
 use super::failover::{cluster_with_replicas, is_primary, kill};
 use super::nodes::{call_node, node_text};
+use crate::migration::slots::{SLOT, await_state, last_migration, migrate, ok};
 use crate::support::commands::{assert_replies, call, info, wait_for_blocked};
 use crate::support::{Client, Reply, Server, wait_until};
 
@@ -185,4 +186,58 @@ fn slot_assignment_does_not_fail_for_a_silent_replica() {
             }
         });
     });
+}
+
+/// Returns a cluster whose second primary has been granted the slot of [`KEY`], and delays its claim.
+fn cluster_with_granted_slot() -> Vec<Server> {
+    let nodes = cluster_in_sync();
+    for node in &nodes {
+        ok(node, "CONFIG SET cluster-node-timeout 600000 cluster-manual-failover-timeout 600000");
+    }
+    ok(&nodes[0], &format!("SET {KEY} moved"));
+    ok(&nodes[1], "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+    migrate(&nodes[0], &nodes[1]);
+    await_state(&nodes[0], "failover-granted");
+    nodes
+}
+
+#[test]
+fn target_accepts_no_write_until_a_majority_knows_of_its_claim() {
+    let nodes = cluster_with_granted_slot();
+    let mut writer = nodes[1].client();
+    nodes[0].while_stopped(|| {
+        nodes[2].while_stopped(|| {
+            ok(&nodes[1], "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+            await_state(&nodes[1], "success");
+            writer.send(&["SET", KEY, "new"]).unwrap();
+            wait_for_blocked(&mut nodes[1].client(), "1");
+            assert_eq!(call_node(&nodes[1], &format!("GET {KEY}")), "\"moved\"");
+        });
+    });
+    assert_eq!(writer.read().unwrap().to_string(), "+OK");
+    await_state(&nodes[4], "success");
+}
+
+#[test]
+fn successor_of_the_target_keeps_the_keys_until_the_source_has_decided() {
+    for has_given_up in [true, false] {
+        let mut nodes = cluster_with_granted_slot();
+        nodes[1].kill();
+        let (source, successor) = (&nodes[0], &nodes[4]);
+        ok(successor, "CLUSTER FAILOVER FORCE");
+        wait_until("the slot is open", || {
+            node_text(successor, "CLUSTER NODES").contains(&format!("[{SLOT}-<-"))
+        });
+        assert!(last_migration(successor).contains("occurring-on-primary"));
+        if has_given_up {
+            ok(source, &format!("CLUSTER DELSLOTS {SLOT}"));
+        }
+        let grant_ms = if has_given_up { 600_000 } else { 100 };
+        ok(successor, &format!("CONFIG SET cluster-manual-failover-timeout {grant_ms}"));
+        ok(successor, "CONFIG SET cluster-node-timeout 1000");
+        await_state(successor, if has_given_up { "success" } else { "failed" });
+        let keys = format!(":{}", u8::from(has_given_up));
+        wait_until("the keys are kept or deleted", || call_node(successor, "DBSIZE") == keys);
+        assert!(!node_text(successor, "CLUSTER NODES").contains("-<-"));
+    }
 }

@@ -94,9 +94,6 @@ pub trait BusHost: Send + Sync + 'static {
     /// Called when the replication role may have changed. See [`super::state::Cluster::role`].
     fn role_changed(&self);
 
-    /// Discards the replies that wait for replicas. See [`Output::ShardLeft`].
-    fn shard_left(&self);
-
     /// Pauses writes for at most `timeout_ms`, and notifies the state machine once they are paused.
     fn pause_writes(&self, timeout_ms: Millis);
 
@@ -296,7 +293,6 @@ impl Bus {
                 // The next step of a replica that is joining needs no further event.
                 self.handle.report_replication_change();
             }
-            Output::ShardLeft => self.host.shard_left(),
             Output::PauseWrites { timeout_ms } => self.host.pause_writes(timeout_ms),
             Output::ResumeWrites => self.host.resume_writes(),
             Output::SiteRoleChanged(role) => self.host.site_role_changed(role),

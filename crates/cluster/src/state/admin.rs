@@ -267,23 +267,13 @@ impl Cluster {
             self.delete_slot(slot);
             self.add_slot(me, slot);
             if let Some(source) = source {
-                self.transfers
-                    .handoffs
-                    .insert(slot, SlotHandoff { source, deadline, offset: None });
+                self.record_claim(slot, SlotHandoff { source, deadline, offset: None });
             }
         }
+        self.request_claim_confirmation();
         self.request_save(true);
         self.slots_changed();
         self.deferred.broadcast_pong = true;
-    }
-
-    /// On promotion, takes the slots of an import that the former primary had not finished, if their
-    /// source has given them up. It has then seen a claim that this node has missed.
-    pub fn claim_imported_slots(&mut self, slots: &SlotSet) {
-        let is_given_up = |slot| self.owner(slot) != Some(self.myself) && self.is_unclaimed(slot);
-        if slots.iter().all(is_given_up) {
-            self.claim_slots(slots.iter());
-        }
     }
 
     /// Allows another node to take these slots. Its claim will no longer be treated as stale.
@@ -303,13 +293,17 @@ impl Cluster {
     /// Reconciles slot ownership with the slots that contain keys.
     ///
     /// Takes those that are unassigned. Returns those whose keys must be deleted, because another
-    /// shard owns them and they are not being imported.
-    pub fn verify_slots_with_data(&mut self, populated: impl IntoIterator<Item = u16>) -> SlotSet {
+    /// shard owns them and they are not being imported. `term` is that of the server's role.
+    pub fn verify_slots_with_data(
+        &mut self,
+        populated: impl IntoIterator<Item = u16>,
+        term: Option<u64>,
+    ) -> SlotSet {
         let (me, mut foreign) = (self.myself, SlotSet::new());
         let populated: Vec<u16> = populated.into_iter().collect();
         let primary = Some(self.primary_of(me));
         self.data.has_shard_data = populated.iter().any(|slot| self.owner(*slot) == primary);
-        if self.node(me).is_replica() || self.is_standby(self.repl.term) {
+        if self.node(me).is_replica() || self.is_standby(term) {
             return foreign;
         }
         for slot in populated {
@@ -533,7 +527,7 @@ impl Cluster {
     /// Checks that this node cannot have been replaced without knowing it.
     fn check_not_replaced(&self) -> Result<(), AdminError> {
         match () {
-            () if !self.may_be_replaced() => Ok(()),
+            () if self.may_take_epoch() => Ok(()),
             () if self.is_isolated() => Err(AdminError::NoMajority),
             () => Err(AdminError::MayBeReplaced),
         }
@@ -686,9 +680,8 @@ impl Cluster {
             && let Some(source) = self.transfers.importing.remove(&slot)
         {
             // The source has no keys of the slot left, so its stale claim must never win.
-            self.transfers
-                .handoffs
-                .insert(slot, SlotHandoff { source, deadline: Millis::MAX, offset: None });
+            self.record_claim(slot, SlotHandoff { source, deadline: Millis::MAX, offset: None });
+            self.request_claim_confirmation();
             // Other nodes accept the claim only if it has the highest epoch.
             if self.bump_epoch() {
                 tracing::info!("ConfigEpoch updated after importing slot {slot}");

@@ -57,7 +57,7 @@ impl Cluster {
         match self.is_managed() {
             true => self.apply_assignments(),
             false => {
-                self.leave_shard_if_replaced();
+                self.decide_imports();
                 self.handle_replica_migration();
             }
         }

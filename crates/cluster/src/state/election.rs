@@ -97,7 +97,6 @@ pub(super) struct Election {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CantFailoverReason {
     Blocked(FailoverBlocker),
-    UnheardStandby,
     Delay,
     Votes,
     Expired,
@@ -107,10 +106,6 @@ impl CantFailoverReason {
     fn text(self) -> &'static str {
         match self {
             Self::Blocked(blocker) => blocker.text(),
-            Self::UnheardStandby => {
-                "An unreachable standby replica may have taken over this shard. Restore the link, \
-                 or remove that node."
-            }
             Self::Delay => "Waiting the delay before I can start a new failover.",
             Self::Votes => "Waiting for votes, but majority still not reached.",
             Self::Expired => "Failover attempt expired.",
@@ -200,10 +195,9 @@ impl Cluster {
             true => (!self.repl.is_promotable).then_some(FailoverBlocker::Incomplete),
             false => self.failover_blocker(self.myself),
         };
-        let unheard = self.unheard_standbys().next().map(|_| CantFailoverReason::UnheardStandby);
-        if let Some(reason) = blocker.map(CantFailoverReason::Blocked).or(unheard) {
+        if let Some(blocker) = blocker {
             self.failover.election = None;
-            self.log_cant_failover(reason);
+            self.log_cant_failover(CantFailoverReason::Blocked(blocker));
             return;
         }
         let should_retry = |election: &Election| now > election.starts_at + 2 * timeout;

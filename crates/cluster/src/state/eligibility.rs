@@ -12,11 +12,13 @@ use crate::node::NodeKey;
 pub enum FailoverBlocker {
     /// It has `cluster-replica-no-failover yes`.
     NoFailover,
-    /// Its data set is incomplete. Another node gives this reason for all three of its data.
+    /// Its data set is incomplete. Another node gives this reason for all that concern its data.
     Incomplete,
     NeverSynchronized,
     /// It has been disconnected for longer than `cluster-replica-validity-factor` allows.
     DataAge,
+    /// A standby replica may have taken over its shard. See [`Cluster::adopt_epoch`].
+    UnheardStandby,
     Unreachable,
 }
 
@@ -28,6 +30,7 @@ impl FailoverBlocker {
             Self::Incomplete => "incomplete",
             Self::NeverSynchronized => "never_synchronized",
             Self::DataAge => "data_age",
+            Self::UnheardStandby => "unheard_standby",
             Self::Unreachable => "unreachable",
         }
     }
@@ -45,6 +48,10 @@ impl FailoverBlocker {
             Self::DataAge => {
                 "Disconnected from primary for longer than allowed. Please check the \
                  'cluster-replica-validity-factor' configuration option."
+            }
+            Self::UnheardStandby => {
+                "An unreachable standby replica may have taken over this shard. Restore the link, \
+                 or remove that node."
             }
             Self::Unreachable => "The node is unreachable.",
         }
@@ -71,6 +78,9 @@ impl Cluster {
     fn own_data_blocker(&self) -> Option<FailoverBlocker> {
         if !self.repl.is_promotable {
             return Some(FailoverBlocker::Incomplete);
+        }
+        if self.unheard_standbys().next().is_some() {
+            return Some(FailoverBlocker::UnheardStandby);
         }
         // The in-sync set of the consensus group replaces the age of the data.
         if self.is_managed() || self.replaces_restarted_primary() {

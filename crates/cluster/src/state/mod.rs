@@ -19,6 +19,7 @@
 
 mod admin;
 mod authority;
+mod claims;
 mod cron;
 mod election;
 mod eligibility;
@@ -42,7 +43,6 @@ mod replacement;
 mod restart;
 mod site;
 mod slots;
-mod split;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -108,8 +108,6 @@ pub enum Output {
     RoleChanged,
     /// Replies must wait for the replicas that [`Cluster::awaited_replicas`] returns.
     AwaitedReplicasChanged,
-    /// This primary has left its shard to a successor. The replies that are held must not be sent.
-    ShardLeft,
     /// Pause writes for at most `timeout_ms`, then call [`Cluster::on_writes_paused`].
     PauseWrites {
         timeout_ms: Millis,
@@ -157,6 +155,7 @@ struct SlotTransfers {
     handoffs: Handoffs,
     /// Slots that another shard has been allowed to take and has not taken yet.
     granted: SlotSet,
+    undecided: Vec<claims::UndecidedImport>,
 }
 
 /// What this node knows about its own copy of the shard's data.
@@ -205,8 +204,6 @@ struct FailoverState {
     held_until: Millis,
     /// No election starts until these nodes have been heard from. See [`Cluster::adopt_epoch`].
     unheard_standbys: Vec<NodeId>,
-    /// Since when this primary has kept slots although its shard has a newer one.
-    replaced_since: Option<Millis>,
 }
 
 /// Counters and times that space out periodic work.

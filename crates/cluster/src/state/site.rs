@@ -159,11 +159,16 @@ impl Cluster {
     }
 
     /// Iterates over the standby replicas that may have taken over this shard without the knowledge
-    /// of this node.
+    /// of this node. With consensus, no epoch can undo that.
     pub(super) fn unheard_standbys(&self) -> impl Iterator<Item = NodeId> {
         let is_peer =
             |id: &NodeId| self.find(id).is_some_and(|it| self.same_shard(it, self.myself));
-        self.failover.unheard_standbys.iter().copied().filter(is_peer)
+        self.failover
+            .unheard_standbys
+            .iter()
+            .copied()
+            .filter(is_peer)
+            .filter(|_| !self.is_managed())
     }
 }
 

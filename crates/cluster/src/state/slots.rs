@@ -97,6 +97,11 @@ impl Cluster {
         highest.max(self.current_epoch)
     }
 
+    /// Returns `false` if a new epoch could undo a failover that this primary has not heard of.
+    pub fn may_take_epoch(&self) -> bool {
+        !self.may_be_replaced() && self.unheard_standbys().next().is_none()
+    }
+
     /// Takes a new config epoch without consensus, unless ours is already the highest. Returns
     /// `true` if it changed. If two nodes end up with the same epoch,
     /// [`Cluster::resolve_epoch_collision`] separates them.
@@ -176,7 +181,7 @@ impl Cluster {
         if other.config_epoch != me.config_epoch || !other.is_primary() || !me.is_primary() {
             return;
         }
-        if self.may_be_replaced() || self.unheard_standbys().next().is_some() {
+        if !self.may_take_epoch() {
             return; // A later heartbeat detects the collision again.
         }
         if other.id <= me.id {
@@ -233,7 +238,10 @@ impl Cluster {
             }
             // Keep a slot that the sender has just handed to us. A claim from our own shard is a
             // failover instead.
-            if owner == Some(me) && !same_shard && self.is_handed_off_by(slot, sender) {
+            if owner == Some(me)
+                && !same_shard
+                && (self.is_handed_off_by(slot, sender) || self.has_missed_handoff(slot, sender))
+            {
                 needs_higher_epoch = true;
                 continue;
             }
@@ -313,7 +321,7 @@ impl Cluster {
                     node.shard
                 );
                 self.transfers.importing.insert(slot, sender);
-            } else {
+            } else if !self.is_predecessor(sender) {
                 tracing::info!("Slot {slot} is no longer being imported");
                 self.transfers.importing.remove(&slot);
             }
@@ -354,7 +362,7 @@ impl Cluster {
         // abandoned long ago, and another node that took the slot announces it within that time.
         if self.myself().is_primary()
             && self.transfers.importing.get(&slot) == Some(&sender)
-            && !self.may_be_replaced()
+            && self.may_take_epoch()
         {
             let since = *self.transfers.import_unclaimed_since.entry(slot).or_insert(self.now);
             if self.now.saturating_sub(since) < self.settings.node_timeout {

@@ -52,7 +52,6 @@ impl Gossip {
                 Output::Close { link } => _ = self.links.remove(&link).map(Socket::close),
                 Output::Send { link, bytes, .. } => self.send(server, link, bytes),
                 Output::RoleChanged => server.role_changed(),
-                Output::ShardLeft => server.shard_left(),
                 Output::PauseWrites { timeout_ms } => server.pause_writes(timeout_ms),
                 Output::ResumeWrites => server.resume_writes(),
                 Output::SiteRoleChanged(role) => server.site_role_changed(role),

@@ -443,9 +443,6 @@ impl BusHost for Server {
             .with_deferred_save(|cluster, now| cluster.on_writes_paused(now, self.log_end()));
     }
 
-    /// The only replies that wait here are those of a term.
-    fn shard_left(&self) {}
-
     fn site_role_changed(&self, _: tsubame_cluster::state::SiteRole) {
         unreachable!("the simulated nodes have no zones");
     }

@@ -26,6 +26,7 @@ pub(super) fn find_obstacle(
             "it has restarted, or has been disconnected for longer than \
              cluster-replica-validity-factor allows, so it may lack writes"
         }
+        ("unheard_standby", _) => "an unreachable standby replica may have taken over its shard",
         (_, "out-of-sync") => "it is not in the in-sync set, so it may lack acknowledged writes",
         (_, "unconfirmed") => "it has restarted, and no other node has confirmed its data",
         _ if super::consistency::is_async(state) && !has_majority(members) => {

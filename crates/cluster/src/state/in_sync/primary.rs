@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::NodeId;
 use crate::message::{HeartbeatKind, InSyncList, ListPurpose, NodeFlags};
 use crate::node::NodeKey;
+use crate::state::handoffs::{Handoffs, SlotHandoff};
 use crate::state::{Cluster, Output};
 
 // Times are counted in ticks, so that a pause of this process does not count against a replica.
@@ -45,6 +46,8 @@ pub(super) struct Term {
     confirmed: Vec<NodeId>,
     /// A majority has yet to confirm the list.
     is_pending: bool,
+    /// The slots that this node has taken since a majority last confirmed a list.
+    claims: Handoffs,
     /// The end of the log at the last ticks, oldest first.
     recent_offsets: VecDeque<u64>,
 }
@@ -262,6 +265,26 @@ impl Cluster {
         self.check_confirmations();
     }
 
+    /// Repeats the list under a new serial number. A voter that confirms it has seen the slots too.
+    pub(in crate::state) fn request_claim_confirmation(&mut self) {
+        if self.has_unconfirmed_claims() {
+            self.propose_list(0);
+        }
+    }
+
+    pub(in crate::state) fn has_unconfirmed_claims(&self) -> bool {
+        self.in_sync.term.as_ref().is_some_and(|term| !term.claims.is_empty())
+    }
+
+    pub(in crate::state) fn unconfirmed_claim(&self, slot: u16) -> Option<SlotHandoff> {
+        self.in_sync.term.as_ref()?.claims.get(slot).copied()
+    }
+
+    /// Returns `None` unless this node waits for its replicas.
+    pub(in crate::state) fn unconfirmed_claims_mut(&mut self) -> Option<&mut Handoffs> {
+        self.in_sync.term.as_mut().map(|term| &mut term.claims)
+    }
+
     pub(super) fn has_proposed_list(&self) -> bool {
         self.in_sync.term.as_ref().is_some_and(|term| term.confirmed_by.is_some())
     }
@@ -313,6 +336,7 @@ impl Cluster {
         let confirmed = self.myself().in_sync.as_ref().map(|list| list.replicas.clone());
         let Some(term) = &mut self.in_sync.term else { return };
         term.is_pending = false;
+        term.claims.clear();
         term.confirmed = confirmed.unwrap_or_default();
         for replica in term.replicas.values_mut().filter(|it| it.phase == Phase::Leaving) {
             replica.phase = Phase::Stale;

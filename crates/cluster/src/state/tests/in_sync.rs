@@ -5,7 +5,7 @@ use rand::Rng;
 use super::failover::{is_healthy, is_primary, with_replicas};
 use super::migration::Step;
 use super::{Simulation, with_seeds};
-use crate::state::FailoverMode;
+use crate::state::{FailoverMode, SetSlot};
 
 const NODE_TIMEOUT: u64 = 2000;
 
@@ -153,33 +153,71 @@ fn no_single_fault_during_a_slot_migration_loses_an_acknowledged_write() {
     });
 }
 
-/// With five primaries, the majority replaces the target and never hears of its claim.
+/// Five primaries, of which node `n` has the replica `n + 5`.
+fn five_shards(sim: Simulation) -> Simulation {
+    let mut sim = sim.form_cluster(5);
+    for node in 5..10 {
+        sim.add_node(|_| {});
+        sim.meet(0, node);
+    }
+    sim.run(4000);
+    (5..10).for_each(|node| sim.replicate_from(node, node % 5));
+    sim.run_until(10_000, |sim| (0..5).all(|node| copies(sim, node) == 2));
+    sim
+}
+
+/// The majority never hears of the claim. It gives the slot back to the source or its replica, or it
+/// replaces the target.
 #[test]
-fn partition_that_leaves_the_target_with_the_source_loses_no_write_and_no_slot() {
-    with_seeds(12, |sim| {
-        let mut sim = sim.form_cluster(5);
-        for node in 5..10 {
-            sim.add_node(|_| {});
-            sim.meet(0, node);
-        }
-        sim.run(4000);
-        (5..10).for_each(|node| sim.replicate_from(node, node % 5));
-        sim.run_until(10_000, |sim| (0..5).all(|node| copies(sim, node) == 2));
-        sim.start_migration(0, 1, [1, 0, 5000]);
-        let step = [Step::Requested, Step::Granted, Step::Ended][sim.rng.random_range(0..3)];
-        while sim.migration.as_ref().unwrap().step < step {
-            sim.step();
-        }
-        sim.partition = [0, 1].into_iter().chain(sim.rng.random_bool(0.7).then_some(5)).collect();
-        sim.run(5 * NODE_TIMEOUT);
-        assert!(is_primary(&sim, 6));
-        sim.partition.clear();
-        sim.run(5 * NODE_TIMEOUT);
-        sim.run_until(10 * NODE_TIMEOUT, |sim| {
-            is_healthy(sim) && sim.migration.as_ref().unwrap().are_slots_served()
+#[expect(clippy::print_stdout, reason = "shown when the test fails")]
+fn partition_that_hides_a_claim_loses_no_write_and_no_slot() {
+    for minority in [&[1, 6][..], &[0, 1, 6], &[0, 1, 5], &[0, 1], &[0, 1, 5, 6]] {
+        with_seeds(4, |sim| {
+            let mut sim = five_shards(sim);
+            sim.start_migration(0, 1, [1, 0, 5000]);
+            let step = [Step::Granted, Step::Ended, Step::Ended][sim.rng.random_range(0..3)];
+            while sim.migration.as_ref().unwrap().step < step {
+                sim.step();
+            }
+            println!("{minority:?} at {step:?}");
+            sim.partition = minority.iter().copied().collect();
+            sim.run(5 * NODE_TIMEOUT);
+            sim.partition.clear();
+            sim.run(5 * NODE_TIMEOUT);
+            sim.run_until(10 * NODE_TIMEOUT, |sim| {
+                is_healthy(sim)
+                    && sim.migration.as_ref().unwrap().are_slots_served()
+                    && (0..10).filter(|node| copies(sim, *node) == 2).count() == 5
+                    && sim.nodes.iter().all(|node| node.cluster.importing().is_empty())
+            });
+            assert_eq!(sim.migration.as_ref().unwrap().lost_writes(&sim), []);
         });
-        assert_eq!(sim.migration.as_ref().unwrap().lost_writes(&sim), []);
-    });
+    }
+}
+
+/// All keys have moved, so the slot must end in the shard of the target.
+#[test]
+fn partition_that_hides_the_end_of_a_key_migration_leaves_the_slot_with_its_keys() {
+    for minority in [&[0, 1, 6][..], &[0, 1, 5]] {
+        with_seeds(4, |sim| {
+            let mut sim = five_shards(sim);
+            let [source, target] = [0, 1].map(|node| sim.nodes[node].cluster.myself().id);
+            let (source, target) = (source.as_str().as_bytes(), target.as_str().as_bytes());
+            for (node, action) in [(1, SetSlot::Importing(source)), (0, SetSlot::Migrating(target))]
+            {
+                sim.nodes[node].cluster.set_slot(1, action, 0).unwrap();
+                sim.nodes[node + 5].cluster.apply_replicated_set_slot(1, action, 0);
+            }
+            sim.partition = minority.iter().copied().collect();
+            sim.nodes[1].cluster.set_slot(1, SetSlot::Node(target), 0).unwrap();
+            sim.run(5 * NODE_TIMEOUT);
+            sim.partition.clear();
+            sim.run(5 * NODE_TIMEOUT);
+            assert!(is_healthy(&sim) && (0..10).filter(|it| is_primary(&sim, *it)).count() == 5);
+            assert!([1, 6].iter().any(|it| sim.nodes[*it].cluster.myself().slots.contains(1)));
+            assert!([1, 6].iter().all(|it| sim.nodes[*it].lost_slots.is_empty()));
+        });
+    }
 }
 
 #[test]
@@ -340,7 +378,7 @@ fn promoted_replica_takes_imported_slots_only_if_their_source_has_given_them_up(
         sim.run_until(5 * NODE_TIMEOUT, |sim| is_primary(sim, 3));
         let cluster = &mut sim.nodes[3].cluster;
         for slot in [9000, 9001] {
-            cluster.claim_imported_slots(&[slot].into_iter().collect());
+            cluster.claim_imported_slots(&[slot].into_iter().collect(), false);
         }
         assert_eq!([9000, 9001].map(|slot| cluster.myself().slots.contains(slot)), [true, false]);
     });

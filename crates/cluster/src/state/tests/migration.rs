@@ -22,6 +22,8 @@ struct Data {
     writes: Vec<Write>,
     /// The log has the start of the import, but not its end.
     is_importing: bool,
+    /// It also has the target's request for the slot.
+    is_claimed: bool,
 }
 
 /// A server, as of the previous event.
@@ -61,6 +63,8 @@ pub(super) struct Migration {
     source_check_at: Option<Millis>,
     /// When the source has closed the connection.
     closed_at: Option<Millis>,
+    /// When the target has claimed the slot, while its writes are paused.
+    claimed_at: Option<Millis>,
 }
 
 impl Simulation {
@@ -72,7 +76,7 @@ impl Simulation {
             let has_key = shard_of(index) == shard_of(source) || index == target;
             let writes = Vec::from_iter(has_key.then_some(first));
             Server {
-                data: Data { writes, is_importing: index == target },
+                data: Data { writes, is_importing: index == target, is_claimed: index == target },
                 offset: node.offset,
                 last_primary_contact: node.last_primary_contact,
                 was_replica: node.primary_port().is_some(),
@@ -90,6 +94,7 @@ impl Simulation {
             arrives_at: self.now,
             source_check_at: Some(self.now + TIME_LIMIT),
             closed_at: None,
+            claimed_at: None,
         });
     }
 
@@ -100,10 +105,6 @@ impl Simulation {
         migration.advance_target(self);
         migration.advance_source(self);
         self.migration = Some(migration);
-    }
-
-    pub(super) fn discard_held_writes(&mut self, node: usize) {
-        self.migration.iter_mut().for_each(|it| it.servers[node].held.clear());
     }
 
     fn owns(&self, node: usize, slot: u16) -> bool {
@@ -142,6 +143,7 @@ impl Migration {
         if !sim_node.alive || sim_node.primary_port().is_some() {
             server.held.clear();
             self.source_check_at.take_if(|_| node == self.source);
+            self.claimed_at.take_if(|_| node == self.target);
             self.step = if node == self.target { Step::Ended } else { self.step };
         }
         let was_down = std::mem::replace(&mut server.was_down, !sim_node.alive);
@@ -166,8 +168,13 @@ impl Migration {
             Some(_) => {}
             None if was_replica => self.end_orphaned_import(sim, node, true),
             None if was_down && node == self.target => self.end_orphaned_import(sim, node, false),
-            None if has_written => self.write(sim, node),
+            None if node != self.target && self.servers[node].data.is_importing => {
+                self.end_orphaned_import(sim, node, false);
+            }
             None => {}
+        }
+        if has_written && !was_replica && !was_down && sim.primary_of(node).is_none() {
+            self.write(sim, node);
         }
         let released = sim.nodes[node].writes.acknowledged;
         let replies = self.servers[node].held.extract_if(.., |(offset, _)| *offset <= released);
@@ -176,11 +183,11 @@ impl Migration {
 
     /// Writes to each slot that `node` serves.
     fn write(&mut self, sim: &Simulation, node: usize) {
-        let is_paused = node == self.source && self.source_check_at.is_some();
+        let is_paused = node == self.source && self.source_check_at.is_some()
+            || node == self.target && self.claimed_at.is_some();
         for slot in self.slots.into_iter().filter(|slot| !is_paused && sim.owns(node, *slot)) {
             self.write_count += 1;
             let server = &mut self.servers[node];
-            server.data.is_importing &= slot != self.slots[0];
             server.data.writes.push((slot, self.write_count));
             server.held.push((server.offset, (slot, self.write_count)));
         }
@@ -188,11 +195,12 @@ impl Migration {
 
     fn end_orphaned_import(&mut self, sim: &mut Simulation, node: usize, is_elected: bool) {
         let (slot, data) = (self.slots[0], &mut self.servers[node].data);
-        if !std::mem::take(&mut data.is_importing) {
-            return;
+        let cluster = &mut sim.nodes[node].cluster;
+        if data.is_importing && is_elected {
+            cluster.claim_imported_slots(&[slot].into_iter().collect(), data.is_claimed);
         }
-        if is_elected {
-            sim.nodes[node].cluster.claim_imported_slots(&[slot].into_iter().collect());
+        if cluster.importing().contains_key(&slot) || !std::mem::take(&mut data.is_importing) {
+            return;
         }
         data.writes.retain(|write| write.0 != slot || sim.owns(node, slot));
     }
@@ -200,6 +208,11 @@ impl Migration {
     fn advance_target(&mut self, sim: &mut Simulation) {
         let Self { source, target, .. } = *self;
         let hears_source = sim.can_deliver(source, target);
+        let cluster = &sim.nodes[target].cluster;
+        let is_over = |at: &mut Millis| !cluster.awaits_claim_confirmation(sim.now, *at);
+        if sim.is_running(target) && self.claimed_at.take_if(is_over).is_some() {
+            self.servers[target].data.is_importing = false;
+        }
         match self.step {
             Step::Ended => {}
             _ if self.closed_at.is_some() && hears_source => self.end_import(sim),
@@ -215,7 +228,7 @@ impl Migration {
                     && cluster.is_view_current(sim.now)
                 {
                     cluster.claim_slots([self.slots[0]]);
-                    self.step = Step::Ended;
+                    (self.step, self.claimed_at) = (Step::Ended, Some(sim.now));
                 } else {
                     self.end_import(sim);
                 }

@@ -185,7 +185,7 @@ fn replica_restarted_from_its_files_replaces_an_empty_primary() {
         sim.kill(3);
         let offsets = restart(&mut sim, &[0], 100, 0);
         sim.restart(3);
-        sim.nodes[3].cluster.verify_slots_with_data([5]);
+        sim.nodes[3].cluster.verify_slots_with_data([5], None);
         expect_handover(&mut sim, &[0], &offsets, NODE_TIMEOUT);
     });
 }

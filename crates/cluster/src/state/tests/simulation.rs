@@ -450,7 +450,6 @@ impl Simulation {
                 Output::SlotsMoved(_) | Output::Publish { .. } => {}
                 Output::RoleChanged => self.schedule(1, Event::RoleChanged(node)),
                 Output::AwaitedReplicasChanged => self.update_awaited(node),
-                Output::ShardLeft => self.leave_shard(node),
                 Output::PauseWrites { .. } => self.schedule(1, Event::WritesPaused(node)),
                 Output::ResumeWrites => self.nodes[node].writes_paused = false,
                 Output::SiteRoleChanged(role) => {

@@ -62,13 +62,6 @@ impl Simulation {
         self.close_link_to_primary(node);
     }
 
-    /// Closes the connections of a primary whose further writes concern no successor.
-    pub(super) fn leave_shard(&mut self, node: usize) {
-        let writes = &mut self.nodes[node].writes;
-        (writes.last, writes.successor_offset) = (0, None);
-        self.discard_held_writes(node);
-    }
-
     pub(super) fn close_link_to_primary(&mut self, replica: usize) {
         self.nodes.iter_mut().for_each(|node| _ = node.writes.links.remove(&replica));
     }
