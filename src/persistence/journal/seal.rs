@@ -29,14 +29,15 @@ pub(super) fn sectors(file: &Metadata) -> Option<u64> {
 }
 
 fn try_apply(snapshot: &Path) -> io::Result<()> {
+    let before = snapshot.metadata()?;
+    if sectors(&before).is_some() {
+        return Ok(());
+    }
     let file = File::options().write(true).open(snapshot)?;
-    let before = file.metadata()?;
     // Only the owner may set the time, so this fails before anything has changed.
     file.set_modified(before.modified()?)?;
     let reserved = reserve_space(&file, start(&before), SEAL_BYTES);
-    file.set_modified(before.modified()?)?;
-    // The journal records the time, which must therefore survive a power failure.
-    file.sync_all().and(reserved)
+    file.set_modified(before.modified()?).and(reserved)
 }
 
 fn start(file: &Metadata) -> u64 {

@@ -109,10 +109,7 @@ impl JournalStartup {
         }
         let bound = found.map_or_else(|| JournalFile::claim(&self.dump), Ok).and_then(|mut it| {
             it.header.expiry_cutoff_ms = cutoff_ms;
-            // Until the header is written, the seal looks like a change by the user.
-            if !self.has_writes {
-                seal::apply(&self.dump);
-            }
+            seal::apply(&self.dump);
             files.current.insert(it).bind(FileIdentity::of_path(&self.dump)?, &server.config)
         });
         match bound {
