@@ -2,6 +2,7 @@
 //! CANCELSLOTMIGRATIONS and SYNCSLOTS.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::{Args, escape_arg, parse_i64};
 use tsubame_cluster::state::Cluster;

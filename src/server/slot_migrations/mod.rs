@@ -13,8 +13,7 @@ use tokio::sync::Notify;
 pub use self::redis::RedisImport;
 use crate::server::Server;
 use tsubame_base::sys::unix_ms;
-use tsubame_cluster::slot_map::SlotMap;
-use tsubame_cluster::{NodeId, SlotSet};
+use tsubame_cluster::{ClusterHandle, NodeId, SlotSet};
 use tsubame_storage::oplog::PendingWrites;
 
 /// The error for an import that overlaps a running one.
