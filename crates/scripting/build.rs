@@ -1,4 +1,4 @@
-//! Compiles Lua 5.1 with the number conversions of `src/lua/numbers.h`.
+//! Compiles Lua 5.1 with the additions of `src/lua/user.h`.
 //!
 //! `TSUBAME_LUA_CFLAGS` adds compiler flags for Lua alone, as `scripts/build-pgo` does.
 
@@ -6,7 +6,7 @@ use std::env;
 
 /// With hidden symbols, the compiler can inline one function of Lua's API into another. A fused
 /// multiply-add would give `%` other results on ARM64.
-const FLAGS: &str = r#"-Isrc/lua -DLUA_USER_H="numbers.h" -fvisibility=hidden -ffp-contract=off"#;
+const FLAGS: &str = r#"-Isrc/lua -DLUA_USER_H="user.h" -fvisibility=hidden -ffp-contract=off"#;
 
 #[expect(unsafe_code, reason = "`lua-src` takes compiler flags only from the environment")]
 fn main() {
@@ -17,7 +17,9 @@ fn main() {
     // SAFETY: there is no other thread.
     unsafe { env::set_var("CFLAGS", format!("{FLAGS} {}", flags.join(" "))) };
     let lua = lua_src::Build::new().opt_level("3").build(lua_src::Lua51);
-    println!("cargo:rerun-if-changed=src/lua/numbers.h");
+    for header in ["user.h", "numbers.h", "watch.h"] {
+        println!("cargo:rerun-if-changed=src/lua/{header}");
+    }
     println!("cargo:rustc-link-search=native={}", lua.lib_dir().display());
     // `mlua-sys` also calls Lua, and follows this crate on the linker's command line.
     println!("cargo:rustc-link-lib=static:+whole-archive=lua5.1");

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::cache::LocalScript;
-use super::functions::LoadedFunction;
+use super::functions::{LoadedFunction, SharedRegistry};
 use super::shebang::ScriptFlags;
 
 /// A script or a function. A function can only run on the worker that looked it up.
@@ -56,6 +56,17 @@ impl Callee {
             Self::Script(script) => &script.keyspace_use,
             Self::Function(function) => &function.keyspace_use,
         }
+    }
+
+    /// Returns `true` for a function whose library has changed its state. It needs the barrier.
+    #[inline]
+    pub fn is_stateful(&self) -> bool {
+        matches!(self, Self::Function(function) if function.is_stateful())
+    }
+
+    /// Returns `true` for a function whose library has been replaced or deleted since the lookup.
+    pub fn is_outdated(&self, functions: &SharedRegistry) -> bool {
+        matches!(self, Self::Function(function) if function.is_outdated(functions))
     }
 
     /// Returns the name of the function or the digest of the script.

@@ -54,6 +54,8 @@ pub(crate) struct LuaContext {
     spare_capacity: TemporaryMemory<kind::Buffers>,
     /// The functions registered so far, while a library is loading.
     pub(crate) registered: RefCell<Option<Vec<RegisteredFunction>>>,
+    /// A call that changes the state of its library is abandoned.
+    pub(crate) stops_at_watched_write: Cell<bool>,
 }
 
 impl LuaContext {
@@ -70,6 +72,7 @@ impl LuaContext {
             args: RefCell::default(),
             spare_capacity: TemporaryMemory::default(),
             registered: RefCell::default(),
+            stops_at_watched_write: Cell::default(),
         }
     }
 

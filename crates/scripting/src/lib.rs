@@ -39,7 +39,7 @@ mod tests;
 pub use cache::{LocalScript, Script, ScriptCache, ScriptCacheStats, ScriptDigest, ScriptOrigin};
 pub use callee::{Callee, KeyspaceUse};
 pub use context::{Environment, ScriptResp};
-use functions::SharedRegistry;
+use functions::{SharedEngine, SharedRegistry};
 pub use host::{CallOutcome, Interrupt, InvalidCommand, LogLevel, ScriptHost};
 pub use interpreter::{Interpreter, ScriptCall, ScriptLoadError, ScriptOutcome};
 pub use running::{KillOutcome, RunningScripts};
@@ -57,6 +57,7 @@ pub struct Scripting {
     interpreter_bytes: Box<[AtomicUsize]>,
     /// Lua heap size of each function interpreter.
     engine_bytes: Box<[AtomicUsize]>,
+    shared_engine: SharedEngine,
 }
 
 /// A running function, as reported by FUNCTION STATS.
@@ -79,6 +80,7 @@ impl Scripting {
             slow_functions: (0..executor_count).map(|_| Mutex::default()).collect(),
             interpreter_bytes: counters(),
             engine_bytes: counters(),
+            shared_engine: SharedEngine::default(),
         }
     }
 
@@ -107,6 +109,7 @@ impl Scripting {
 
     /// Returns the Lua heap size of all function interpreters (`used_memory_vm_functions` in INFO).
     pub fn function_vm_bytes(&self) -> usize {
-        self.engine_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
+        let workers = self.engine_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed));
+        workers.sum::<usize>() + self.shared_engine.bytes()
     }
 }

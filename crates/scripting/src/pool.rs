@@ -1,7 +1,7 @@
 //! Thread-local pools of Lua interpreters.
 //!
-//! An interpreter never leaves its thread. Each worker has one for scripts and one for functions,
-//! and creates more while those are in use by suspended scripts.
+//! These interpreters never leave their thread. Each worker has one for scripts and one for
+//! functions, and creates more while those are in use by suspended scripts.
 
 use std::cell::{RefCell, RefMut};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tsubame_base::shard::EXECUTORS_PER_WORKER;
 use tsubame_base::sys::CapacityCheck;
 
-use super::functions::FunctionEngine;
+use super::functions::{FunctionEngine, StateChanged};
 use super::{
     Callee, Interpreter, LocalScript, ScriptCall, ScriptDigest, ScriptHost, ScriptLoadError,
     ScriptOrigin, ScriptOutcome, Scripting,
@@ -109,16 +109,28 @@ impl Scripting {
     }
 
     /// Runs a script or function that this thread has looked up, and appends its reply to `out`.
+    /// A [stateful](Callee::is_stateful) function requires that the caller `has_barrier`, and then
+    /// the call does not fail.
     pub fn run(
         &self,
         callee: &Callee,
+        has_barrier: bool,
         call: &ScriptCall<'_>,
         host: &mut dyn ScriptHost,
         out: &mut Vec<u8>,
-    ) -> ScriptOutcome {
+    ) -> Result<ScriptOutcome, StateChanged> {
+        let functions = &self.functions;
         match callee {
-            Callee::Script(script) => self.with_interpreter(|it| it.run(script, call, host, out)),
-            Callee::Function(function) => self.with_engine(|it| it.run(function, call, host, out)),
+            Callee::Script(script) => {
+                Ok(self.with_interpreter(|it| it.run(script, call, host, out)))
+            }
+            // This call cannot be repeated, so it must run where a first change would count.
+            Callee::Function(function) if has_barrier => {
+                Ok(self.shared_engine.run(functions, function, call, host, out))
+            }
+            Callee::Function(function) => {
+                self.with_engine(|it| it.run_unless_stateful(functions, function, call, host, out))
+            }
         }
     }
 
@@ -154,12 +166,16 @@ impl Scripting {
             );
         });
         self.maintain_engines(worker, |engine| engine.maintain(check, time_left()));
+        if worker == 0 {
+            self.shared_engine.maintain(&self.functions, |it| it.maintain(check, time_left()));
+        }
     }
 
     /// Updates the memory usage of this worker's function interpreters after the libraries changed,
     /// and drops those that were flushed.
     pub fn on_libraries_changed(&self, worker: usize) {
         self.maintain_engines(worker, |_| {});
+        self.shared_engine.maintain(&self.functions, |_| {});
     }
 
     fn maintain_engines(&self, worker: usize, mut maintain: impl FnMut(&mut FunctionEngine)) {

@@ -2,7 +2,8 @@
 //!
 //! A script is a restartable transaction (see [`super`]). It starts with the shards of its declared
 //! keys latched. A command on another key adds that key to the lock set if it is free. Otherwise
-//! the script is aborted, rolled back and run again.
+//! the script is aborted, rolled back and run again. A rollback cannot restore the variables of a
+//! library, so a function that changes them runs under the barrier.
 
 use std::mem::take;
 use std::sync::atomic::Ordering;
@@ -12,6 +13,7 @@ use smallvec::SmallVec;
 use tsubame_acl::DenialContext;
 use tsubame_base::protocol::{Args, RespVersion};
 use tsubame_base::shard::WakeSet;
+use tsubame_scripting::functions::StateChanged;
 use tsubame_scripting::{
     CallOutcome, Callee, Interrupt, InvalidCommand, LogLevel, ScriptCall, ScriptFlags, ScriptHost,
     ScriptOutcome, ScriptResp, SlowFunction,
@@ -113,8 +115,9 @@ pub(in crate::dispatch) fn eval(
     let mut keys = SmallVec::<[Key<'_>; 8]>::new();
     (0..key_count).for_each(|n| keys.push(routing::cached_key(call.executor, n, names[n])));
     // Without a fiber the script cannot become long, and its lock set would grow without limit.
-    let needs_barrier =
-        !call.executor.transaction.is_on_fiber() || callee.keyspace_use().is_expected();
+    let needs_barrier = !call.executor.transaction.is_on_fiber()
+        || callee.keyspace_use().is_expected()
+        || callee.is_stateful();
     if needs_barrier && !call.executor.is_nested() {
         call.executor.effects.locks.needs_barrier = true;
     }
@@ -157,6 +160,17 @@ fn run_locked(
     read_only: bool,
 ) -> Result<ScriptOutcome, Stop> {
     let Call { ref mut executor, ref mut client, args: request, origin, .. } = *call;
+    let has_barrier = executor.effects.locks.covers_keyspace;
+    if !has_barrier && callee.is_stateful() {
+        return Err(Stop::NeedsBarrier);
+    }
+    // Another client may have had the barrier since the lookup. A removed library has no state left.
+    if has_barrier
+        && origin.is_top_level()
+        && callee.is_outdated(&executor.server.scripting.functions)
+    {
+        return Err(Stop::Retry);
+    }
     monitor::feed_always(executor, client, request);
     if origin.is_top_level() {
         executor.transaction.attempt.write_admission = None;
@@ -200,7 +214,7 @@ fn run_locked(
         is_in_function_stats: false,
         stop: None,
     };
-    let outcome = server.scripting.run(callee, script_call, &mut host, call.out);
+    let outcome = server.scripting.run(callee, has_barrier, script_call, &mut host, call.out);
     let Host { executor, client, script, stop, is_in_function_stats, .. } = &mut host;
     server.scripting.running.finish(executor.executor_id());
     if *is_in_function_stats {
@@ -209,7 +223,8 @@ fn run_locked(
     (client.flags, client.db, client.resp) = (client_flags, db, resp);
     (client.cold_reads, client.dump) = (cold_reads, dump);
     executor.buffers.script_keys = take(&mut script.command_keys);
-    stop.take().map_or(Ok(()), Err).inspect_err(|_| client.commands = commands)?;
+    let outcome = stop.take().map_or(outcome.map_err(|StateChanged| Stop::NeedsBarrier), Err);
+    let outcome = outcome.inspect_err(|_| client.commands = commands)?;
     callee.keyspace_use().record(script.uses_keyspace);
     executor.script_slot = script.slot;
     Ok(outcome)

@@ -1,4 +1,4 @@
-//! A worker's Lua interpreter for functions, which loads libraries on demand.
+//! A Lua interpreter for functions, which loads libraries on demand.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -18,7 +18,7 @@ use crate::callee::KeyspaceUse;
 use crate::context::{LuaContext, ScriptResp};
 use crate::host::{CallOutcome, Interrupt, InvalidCommand, LogLevel, ScriptHost};
 use crate::interpreter::{ScriptCall, ScriptOutcome};
-use crate::lua::{Frame, FunctionRef, LuaState};
+use crate::lua::{Frame, FunctionRef, LuaState, Raised};
 use crate::shebang::ScriptFlags;
 use crate::{api, errors, interpreter, sandbox};
 
@@ -38,6 +38,24 @@ pub struct LoadedFunction {
     callback: (Rc<()>, FunctionRef),
 }
 
+impl LoadedFunction {
+    /// Returns `true` if only the shared engine has the current state of its library.
+    #[inline]
+    pub(crate) fn is_stateful(&self) -> bool {
+        self.library.is_stateful()
+    }
+
+    /// Returns `true` if its library has been replaced or deleted since it was looked up.
+    pub(crate) fn is_outdated(&self, functions: &SharedRegistry) -> bool {
+        !functions.get().contains(&self.library)
+    }
+}
+
+/// A call has changed the state of its library in a worker's own engine. Its effects and its reply
+/// must be discarded, and it must run again in the shared engine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StateChanged;
+
 /// A library whose top-level code has run in this engine.
 struct LoadedLibrary {
     library: Arc<Library>,
@@ -45,7 +63,7 @@ struct LoadedLibrary {
     callbacks: Vec<FunctionRef>,
 }
 
-/// A sandboxed Lua interpreter for functions. It never leaves its thread.
+/// A sandboxed Lua interpreter for functions.
 pub struct FunctionEngine {
     state: LuaState,
     /// Identifies this engine by pointer equality.
@@ -138,14 +156,33 @@ impl FunctionEngine {
         Some(function)
     }
 
-    /// Runs a function against `host` and appends its reply to `out`.
-    pub fn run(
+    /// Runs a function against `host` and appends its reply to `out`. A call that changes the state
+    /// of its library is stopped, and this engine starts afresh.
+    pub(crate) fn run_unless_stateful(
+        &mut self,
+        functions: &SharedRegistry,
+        function: &LoadedFunction,
+        call: &ScriptCall<'_>,
+        host: &mut dyn ScriptHost,
+        out: &mut Vec<u8>,
+    ) -> Result<ScriptOutcome, StateChanged> {
+        self.state.context().stops_at_watched_write.set(true);
+        let (outcome, has_changed) = self.run(function, call, host, out);
+        if has_changed {
+            *self = Self::new(functions);
+            return Err(StateChanged);
+        }
+        Ok(outcome)
+    }
+
+    /// Runs a function. Also returns whether it has changed the state of its library.
+    pub(super) fn run(
         &mut self,
         function: &LoadedFunction,
         call: &ScriptCall<'_>,
         host: &mut dyn ScriptHost,
         out: &mut Vec<u8>,
-    ) -> ScriptOutcome {
+    ) -> (ScriptOutcome, bool) {
         // A call that restarts after a suspension may run in a different engine.
         let (token, callback) = &function.callback;
         let cached = Rc::ptr_eq(token, &self.token).then_some(*callback);
@@ -153,7 +190,7 @@ impl FunctionEngine {
             cached.or_else(|| self.resolve_callback(&function.library, function.index))
         else {
             interpreter::write_error(out, b"ERR Function not found");
-            return ScriptOutcome::Failed { counted: false };
+            return (ScriptOutcome::Failed { counted: false }, false);
         };
         self.state.context().resp.set(ScriptResp::Resp2);
         let push_arguments = |frame: &mut Frame<'_>| {
@@ -161,9 +198,14 @@ impl FunctionEngine {
             interpreter::push_list(frame, call.args);
             2
         };
-        self.state.call(callback, host, push_arguments, |frame, result| {
+        let outcome = self.state.call(callback, host, push_arguments, |frame, result| {
             interpreter::write_outcome(frame, result, || function.name.to_string(), call.resp, out)
-        })
+        });
+        let has_changed = self.state.take_watched_write();
+        if has_changed {
+            function.library.mark_stateful();
+        }
+        (outcome, has_changed)
     }
 
     /// Synchronizes with the shared registry and releases libraries that are no longer in it.
@@ -188,6 +230,7 @@ impl FunctionEngine {
                 loaded.push(LoadedLibrary { library, callbacks });
             } else {
                 callbacks.into_iter().for_each(|callback| state.release_function(callback));
+                state.expect_garbage();
             }
         }
         self.verified_len = self.loaded.len();
@@ -254,14 +297,10 @@ impl FunctionEngine {
         self.state.context().registered.replace(Some(Vec::new()));
         let load_globals = self.load_globals;
         self.state.configure(|frame| environment::switch_globals(frame, load_globals));
-        let result = self.state.call(
-            main,
-            &mut host,
-            |_| 0,
-            |frame, result| {
-                result.map_err(|_| LibraryError::Register(lossy(&errors::error_message(frame))))
-            },
-        );
+        let finish = |frame: &mut Frame<'_>, result: Result<(), Raised>| {
+            result.map_err(|_| LibraryError::Register(lossy(&errors::error_message(frame))))
+        };
+        let result = self.state.watch_objects_of(|it| it.call(main, &mut host, |_| 0, finish));
         let runtime_globals = self.state.context().globals.get();
         self.state.configure(|frame| environment::switch_globals(frame, runtime_globals));
         self.state.release_function(main);

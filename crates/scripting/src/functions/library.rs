@@ -1,5 +1,7 @@
 //! The source and metadata of a library, independent of any interpreter.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tsubame_base::protocol::{escape_arg, split_quoted};
 
 use super::error::LibraryError;
@@ -23,6 +25,9 @@ pub struct Library {
     pub code: Box<[u8]>,
     body_offset: usize,
     pub functions: Box<[Function]>,
+    /// A call has changed an object that the top-level code created. The global barrier orders the
+    /// change that counts, in the shared engine, with all other calls.
+    is_stateful: AtomicBool,
 }
 
 /// The source of a library that has not run yet. Only its shebang line, such as `#!lua name=mylib`,
@@ -91,11 +96,27 @@ impl<'a> LibrarySource<'a> {
             code: self.code.into(),
             body_offset: self.body_offset,
             functions: functions.into(),
+            is_stateful: AtomicBool::new(false),
         })
     }
 }
 
 impl Library {
+    #[inline]
+    pub(super) fn is_stateful(&self) -> bool {
+        self.is_stateful.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn mark_stateful(&self) {
+        if !self.is_stateful() && !self.is_stateful.swap(true, Ordering::Relaxed) {
+            tracing::info!(
+                "The function library '{}' changes its variables, so its calls now run one at a \
+                 time and delay all other commands",
+                self.name
+            );
+        }
+    }
+
     pub(super) fn body(&self) -> &[u8] {
         body(&self.code, self.body_offset)
     }

@@ -5,9 +5,8 @@
 //! as a whole. The Lua closures live in each worker's [`FunctionEngine`], which runs the top-level
 //! code again when it first needs a library.
 //!
-//! Variables that a library keeps between calls are therefore private to one interpreter. Valkey
-//! has a single interpreter and shares them among all calls, but tells users not to rely on that.
-//! They are also not rolled back when a call restarts.
+//! These copies stay equal, because a call may not change them. A library that changes its state
+//! runs in one shared engine instead. See `docs/internals/scripting.md`.
 
 mod engine;
 mod environment;
@@ -15,11 +14,13 @@ mod error;
 mod library;
 mod register;
 mod registry;
+mod shared_engine;
 #[cfg(test)]
 mod tests;
 
-pub use engine::{FunctionEngine, LoadedFunction};
+pub use engine::{FunctionEngine, LoadedFunction, StateChanged};
 pub use error::LibraryError;
 pub use library::{Function, Library, LibrarySource};
 pub(crate) use register::RegisteredFunction;
 pub use registry::{Registry, SharedRegistry};
+pub(crate) use shared_engine::SharedEngine;

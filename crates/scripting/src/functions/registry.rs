@@ -185,9 +185,11 @@ impl SharedRegistry {
         self.replace(Registry::default())
     }
 
-    /// The engines are recreated with the same libraries.
+    /// If it differs, the engines are recreated with the same libraries, which lose their state.
     pub(crate) fn set_environment(&self, environment: Environment) {
-        *self.environment.lock() = environment;
+        if std::mem::replace(&mut *self.environment.lock(), environment.clone()) == environment {
+            return;
+        }
         self.generation.fetch_add(1, Ordering::Release);
         self.epoch.fetch_add(1, Ordering::Release);
     }

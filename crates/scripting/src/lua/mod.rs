@@ -19,6 +19,7 @@ mod frame;
 mod heap;
 mod sort;
 mod state;
+mod watch;
 
 pub(super) use frame::{
     Frame, LuaResult, LuaType, NESTING_MAX, NESTING_STACK_SLOTS, NativeAction, Raised, Scalar,

@@ -1,6 +1,6 @@
 /*
  * Converts between integers and strings without sprintf and strtod, which take a fifth of the time
- * of a script that builds key names. The results are the same. Lua includes this as LUA_USER_H.
+ * of a script that builds key names. The results are the same.
  */
 
 #include <math.h>

@@ -40,7 +40,7 @@ pub(super) struct Shared {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FunctionRef(i32);
 
-/// A Lua interpreter. It stays on the thread that created it.
+/// A Lua interpreter.
 pub(crate) struct LuaState {
     raw: NonNull<ffi::lua_State>,
     shared: NonNull<Shared>,
@@ -200,11 +200,16 @@ impl LuaState {
         unsafe { ffi::lua_gc(self.raw.as_ptr(), ffi::LUA_GCSETPAUSE, percent as c_int) };
     }
 
+    /// Makes [`LuaState::collect_garbage`] collect even if the heap has not grown.
+    pub(crate) fn expect_garbage(&mut self) {
+        (self.is_collecting, self.live_bytes) = (true, usize::MAX);
+    }
+
     /// Collects garbage incrementally for at most `time_limit`, if the heap has grown enough. Must
     /// be called periodically.
     pub(crate) fn collect_garbage(&mut self, time_limit: Duration) {
         if !self.is_collecting && self.bytes() > 2 * self.live_bytes + GARBAGE_MIN {
-            (self.is_collecting, self.live_bytes) = (true, usize::MAX);
+            self.expect_garbage();
         }
         let start = Instant::now();
         while self.is_collecting && start.elapsed() < time_limit {
@@ -238,7 +243,7 @@ impl LuaState {
         unsafe { self.shared.as_ref() }
     }
 
-    fn frame(&mut self) -> Frame<'_> {
+    pub(super) fn frame(&mut self) -> Frame<'_> {
         // SAFETY: a live state, borrowed mutably for as long as the frame is used.
         unsafe { Frame::new(self.raw.as_ptr()) }
     }
@@ -280,6 +285,9 @@ impl Frame<'_> {
     /// Calls the host's `tick`. If the host stops the script, returns an error that it cannot
     /// catch.
     pub(crate) fn tick(&self) -> Result<(), Raised> {
+        if self.context().stops_at_watched_write.get() && self.has_watched_write() {
+            return Err(self.abandon());
+        }
         match self.with_host(|host| host.tick()) {
             Some(Interrupt::Stop(message)) => Err(self.stop(message)),
             Some(Interrupt::Continue) | None => Ok(()),
