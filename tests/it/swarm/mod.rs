@@ -17,6 +17,7 @@ mod eviction;
 mod feed;
 mod full_disk;
 mod key_migration;
+mod library_state;
 mod operator;
 mod plan;
 mod pubsub;

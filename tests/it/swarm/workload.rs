@@ -37,7 +37,7 @@ use rand::{Rng, SeedableRng};
 
 use super::deployment::{Addresses, Command, Router, command, redirection, text};
 use super::plan::{Feature, Persistence, Plan};
-use super::{feed, pubsub, search, sketches, time_series, vector_set};
+use super::{feed, library_state, pubsub, search, sketches, time_series, vector_set};
 use crate::support::Reply;
 
 pub(super) const LISTS: usize = 8;
@@ -177,6 +177,9 @@ impl<'a> Workload<'a> {
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
             4 | 5 if has(Feature::Multi) => self.transfer_by_multi(group),
+            6 if has(Feature::Scripts) && self.rng.random_bool(0.2) => {
+                library_state::call(self.plan, &mut self.router, group, new_id(), &mut self.rng)
+            }
             6 if has(Feature::Scripts) => self.transfer_by_script(group),
             7 if has(Feature::Blocking)
                 && has(Feature::TimeSeries)
