@@ -44,6 +44,7 @@ static DELETE: CommandSpec = CommandSpec {
     acl: Acl::SCRIPTING,
     args: &[Arg::string("library-name")],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+    needs_all_keys: When::Always,
     shared: Some(SharedEdit::functions(delete_shared)),
     run: Run::Exclusive(delete),
     ..CommandSpec::DEFAULT
@@ -64,6 +65,7 @@ static FLUSH: CommandSpec = CommandSpec {
     )
     .optional()],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+    needs_all_keys: When::Always,
     shared: Some(SharedEdit::functions(flush_shared)),
     run: Run::Exclusive(flush),
     ..CommandSpec::DEFAULT

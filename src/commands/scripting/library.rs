@@ -39,6 +39,8 @@ pub(super) static LOAD: CommandSpec = CommandSpec {
     acl: Acl::SCRIPTING,
     args: &[Arg::pure_token("replace", "REPLACE").optional(), Arg::string("function-code")],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+    // The new code would run with the permissions of everyone who calls the old one.
+    needs_all_keys: When::If(|args| args.len() > 3),
     shared: Some(SharedEdit::functions(load_shared)),
     run: Run::Manual(load),
     ..CommandSpec::DEFAULT
@@ -80,6 +82,7 @@ pub(super) static RESTORE: CommandSpec = CommandSpec {
         .optional(),
     ],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+    needs_all_keys: When::If(|args| args.len() > 3 && !args.is(3, "append")),
     shared: Some(SharedEdit::functions(restore_shared)),
     run: Run::Manual(restore),
     ..CommandSpec::DEFAULT

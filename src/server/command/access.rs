@@ -85,6 +85,14 @@ impl Server {
         let read = |name| KeyAccess { arg_index: 0, name, reads: true, writes: false };
         request.keys.extend(other_keys.into_iter().map(read));
         user.check(&request)?;
+        if command.spec.needs_all_keys.applies_to(args) {
+            let database = |number| DatabaseAccess { number, arg_index: 0 };
+            request.databases = (0..self.engine.store.databases()).map(database).collect();
+            let any_key = KeyAccess { writes: true, ..read(b"") };
+            if !user.allows_with_prefixes(&request, &[any_key]) {
+                return Err(Denial { reason: DenialReason::Command, arg_index: 0 });
+            }
+        }
         let is_denied = |key: &&KeyAccess<'_>| {
             self.is_feed_stream(db, key.name)
                 && !command.flags.intersects(Flags::ADMIN)

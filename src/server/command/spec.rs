@@ -652,6 +652,9 @@ pub struct CommandSpec {
     /// detect these conditions.
     pub is_health_check: bool,
     pub while_busy: WhileBusy,
+    /// Whether a call affects the keys of any user, so that it needs access to all keys of all
+    /// databases.
+    pub needs_all_keys: When,
     /// Returns `true` if the argument at an index must not appear in logs or in `MONITOR`.
     pub is_secret: Option<fn(&Args<'_>, usize) -> bool>,
     /// Replaces `run` if the cluster shares the users, functions or settings that a call changes.
@@ -702,6 +705,7 @@ impl CommandSpec {
         selects_database: false,
         is_health_check: false,
         while_busy: WhileBusy::Default,
+        needs_all_keys: When::Never,
         is_secret: None,
         shared: None,
         event: None,

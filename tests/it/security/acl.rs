@@ -292,3 +292,34 @@ fn config_rewrite_preserves_patterns_with_quotes() {
     let restarted = Server::start_with_file(&lines.join("\n"));
     assert_eq!(call(&mut restarted.client(), "ACL LIST"), users);
 }
+
+#[test]
+fn only_a_user_of_all_keys_replaces_or_deletes_a_library() {
+    let server = Server::start(&[]);
+    let library = |name: &str| {
+        format!("#!lua name={name}\nredis.register_function('{name}', function() return 1 end)")
+    };
+    let (admin, code) = (&mut server.client(), library("shared"));
+    admin.call(&["FUNCTION", "LOAD", &code]);
+    let Reply::Bulk(payload) = admin.call(&["FUNCTION", "DUMP"]) else { panic!("no payload") };
+    let changes: [&[&[u8]]; 5] = [
+        &[b"FUNCTION", b"LOAD", b"REPLACE", code.as_bytes()],
+        &[b"FUNCTION", b"RESTORE", &payload, b"REPLACE"],
+        &[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"],
+        &[b"FUNCTION", b"DELETE", b"shared"],
+        &[b"FUNCTION", b"FLUSH"],
+    ];
+    let restricted = ["+@all ~shop:*", "+@all %R~*", "+@all ~* db=0", "+@all ~shop:* (+get ~*)"];
+    for (index, rules) in restricted.into_iter().enumerate() {
+        let (name, client) = (format!("own{index}"), &mut login_as_new_user(&server, "u", rules));
+        for change in changes {
+            assert!(client.call(change).to_string().starts_with("-NOPERM"), "{rules}");
+        }
+        assert_eq!(client.call(&["FUNCTION", "LOAD", &library(&name)]), Reply::Bulk(name.into()));
+    }
+    assert_eq!(call(admin, "FCALL shared 0"), ":1");
+    let client = &mut login_as_new_user(&server, "u", "+@all ~shop:* (+function ~*)");
+    for change in changes {
+        assert!(!client.call(change).to_string().starts_with('-'));
+    }
+}
