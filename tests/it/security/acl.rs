@@ -323,3 +323,14 @@ fn only_a_user_of_all_keys_replaces_or_deletes_a_library() {
         assert!(!client.call(change).to_string().starts_with('-'));
     }
 }
+
+#[test]
+fn slow_log_hides_the_passwords_in_a_dry_run() {
+    let server = Server::start(&["--slowlog-log-slower-than", "0"]);
+    let client = &mut server.client();
+    for line in ["AUTH secret", "CONFIG SET requirepass secret", "ACL SETUSER u >secret", "GET k"] {
+        assert_eq!(call(client, &format!("ACL DRYRUN default {line}")), "+OK");
+    }
+    let log = call(client, "SLOWLOG GET");
+    assert!(!log.contains("secret") && log.contains(r#""GET", "k""#), "{log}");
+}

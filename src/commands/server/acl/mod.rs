@@ -105,6 +105,12 @@ static ACL_DRYRUN: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(4),
     flags: ADMIN_FLAGS,
     args: &[USERNAME, Arg::string("command"), Arg::string("arg").optional().multiple()],
+    is_secret: Some(|args, index| {
+        index > 3 && {
+            let call = args.from(3);
+            CommandTable::get().resolve(&call).is_some_and(|it| it.is_secret(&call, index - 3))
+        }
+    }),
     run: Run::Local(dryrun),
     ..CommandSpec::DEFAULT
 };
