@@ -83,12 +83,20 @@ impl LoadContext {
         if self.logs_key_names { format!(": {}", key.escape_ascii()) } else { String::new() }
     }
 
+    pub(super) fn newer_key_error(&self, key: &[u8], error: RdbError) -> LoadError {
+        let key = match self.logs_key_names {
+            true => format!("The key '{}'", key.escape_ascii()),
+            false => "A key, which is named with 'hide-user-data-from-log no',".to_owned(),
+        };
+        LoadError::NewerKey { key, error }
+    }
+
     pub(super) fn record_error(&self, record: &Record, error: RdbError) -> LoadError {
         let key = record.key().map_or(String::new(), |key| self.key_suffix(&key));
         match error {
             RdbError::Module(module) => LoadError::ModuleKey { module, key },
             RdbError::ModuleVersion { .. } => {
-                LoadError::for_newer_key(&record.key().unwrap_or_default(), error)
+                self.newer_key_error(&record.key().unwrap_or_default(), error)
             }
             error => LoadError::Record { encoding: record.encoding_name(), error, key },
         }

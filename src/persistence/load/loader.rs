@@ -163,7 +163,7 @@ impl<'a> Loader<'a> {
             let item = parser.next().map_err(|error| match error {
                 RdbError::Checksum { .. } => LoadError::Checksum(error),
                 RdbError::UnknownKeyType { code, key } => {
-                    LoadError::for_newer_key(&key, RdbError::UnknownType(code))
+                    self.context.newer_key_error(&key, RdbError::UnknownType(code))
                 }
                 error => LoadError::Corrupt { error, at: parser.position() },
             })?;

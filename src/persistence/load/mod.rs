@@ -128,9 +128,9 @@ pub enum LoadError {
     )]
     ModuleKey { module: String, key: String },
     #[error(
-        "The key '{key}' has a value that this server cannot read: {error}. It comes from a newer \
-         server, or the file is corrupt. Delete or convert that key on the source and save again, \
-         or copy the data with 'tsubame import'"
+        "{key} has a value that this server cannot read: {error}. It comes from a newer server, \
+         or the file is corrupt. Delete or convert that key on the source and save again, or copy \
+         the data with 'tsubame import'"
     )]
     NewerKey { key: String, error: RdbError },
     #[error("Failed loading library, {0}")]
@@ -143,14 +143,6 @@ pub enum LoadError {
     Cancelled,
     #[error("The server is shutting down")]
     ShuttingDown,
-}
-
-impl LoadError {
-    /// Names the key even with `hide-user-data-from-log`: no other message tells which one it is,
-    /// and the server does not start without it.
-    fn for_newer_key(key: &[u8], error: RdbError) -> Self {
-        Self::NewerKey { key: key.escape_ascii().to_string(), error }
-    }
 }
 
 /// The options of a load.

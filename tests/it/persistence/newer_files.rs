@@ -28,7 +28,7 @@ fn a_newer_version_loads_if_its_types_are_known() {
 }
 
 #[test]
-fn an_unknown_value_stops_the_load_and_names_its_key() {
+fn an_unknown_value_stops_the_load_and_names_its_key_on_request() {
     let json_9 = b"\x07\x04next\x81\x45\xE2\x52\x38\xDF\x91\x2C\x09\x05\x02{}\x00";
     for (magic, record, cause) in [
         ("REDIS0018", &b"\x28\x04next?"[..], "unknown type 40"),
@@ -36,7 +36,10 @@ fn an_unknown_value_stops_the_load_and_names_its_key() {
         ("VALKEY081", b"\x1C\x04next?", "unknown type 28"),
         ("REDIS0015", json_9, "encoding version 9 of module type 'ReJSON-RL'"),
     ] {
-        let log = load_error(&stopped_server(magic, &[STRING_KEY, record]), REDIS);
+        let server = stopped_server(magic, &[STRING_KEY, record]);
+        let log = load_error(&server, REDIS);
+        assert!(log.contains("hide-user-data-from-log no") && !log.contains("next"), "{log}");
+        let log = load_error(&server, &[REDIS, &["--hide-user-data-from-log", "no"]].concat());
         assert!(["'next'", cause, "tsubame import"].iter().all(|it| log.contains(it)), "{log}");
     }
 }
