@@ -1,6 +1,7 @@
 //! When a writer has its reply, the invalidations are on the sockets of the caching clients.
 
 use crate::support::commands::{assert_replies, call};
+use crate::support::lock_holder::{SPIN, fill_set};
 use crate::support::{Client, Server};
 
 const WRITES: [&[&str]; 4] = [
@@ -39,6 +40,28 @@ fn reply_to_a_write_follows_its_invalidations() {
 #[test]
 fn reply_that_waits_for_the_disk_follows_its_invalidations() {
     check_order(&["--appendonly", "yes", "--appendfsync", "always"], 40);
+}
+
+#[test]
+fn reply_to_a_long_write_follows_its_invalidations() {
+    let server = Server::start(&["--threads", "3"]);
+    let writer = &mut server.client();
+    fill_set(writer, "large", 25_000);
+    let script = format!("redis.call('SET', KEYS[1], 1) {SPIN}");
+    let offloaded: &[&str] = &["SUNIONSTORE", "price", "large"];
+    let writes: [&[&[&str]]; 3] =
+        [&[offloaded], &[&["EVAL", &script, "1", "price"]], &[&["MULTI"], offloaded, &["EXEC"]]];
+    let mut readers = ["", "", "", "BCAST"].map(|options| tracking_client(&server, options));
+    for requests in writes.iter().cycle().take(30) {
+        readers.iter_mut().for_each(|reader| _ = call(reader, "EXISTS price"));
+        for request in *requests {
+            assert!(!writer.call(request).to_string().starts_with('-'));
+        }
+        assert_eq!(readers.each_ref().map(Client::has_reply), [true; 4], "{requests:?}");
+        for reader in &mut readers {
+            assert!(reader.read().expect("a message").to_string().contains("price"));
+        }
+    }
 }
 
 #[test]
