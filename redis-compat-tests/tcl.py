@@ -41,6 +41,8 @@ COUNTED_ONCE = ("integration/psync2", "integration/psync2-reg", "unit/cluster/fa
 # Script debugging is unsupported. This code is outside any test, so the skip file cannot exclude
 # it.
 SCRIPT_DEBUG_CODE = re.compile(r"^    r script debug sync\n(    r eval .*\n)*", re.MULTILINE)
+# New files are closed to other users, whatever the umask. With Tclx, this assertion runs outside any test.
+FILE_MODE_CODE = re.compile(r"^    assert_equal \[file attributes \$dump_path -permissions\] .*\n", re.MULTILINE)
 VERDICT = re.compile(r"^\[(ok|err|skip|ignore|exception|TIMEOUT)\]: ?(.*)$")
 
 
@@ -113,6 +115,8 @@ class Suite:
         (directory / "tests" / "tmp").mkdir()
         scripting = directory / "tests" / "unit" / "scripting.tcl"
         scripting.write_bytes(SCRIPT_DEBUG_CODE.sub("", scripting.read_text("latin-1")).encode("latin-1"))
+        rdb = directory / "tests" / "integration" / "rdb.tcl"
+        rdb.write_bytes(FILE_MODE_CODE.sub("", rdb.read_text("latin-1")).encode("latin-1"))
         (directory / "src").mkdir()
         if server is not None:
             for name in ("valkey-server", "valkey-check-aof", "valkey-check-rdb"):
