@@ -42,11 +42,13 @@ pub enum Executed {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerError {
     text: Arc<str>,
+    /// The reply may come from a script that had already written.
+    may_follow_writes: bool,
 }
 
 impl ServerError {
     pub(crate) fn new(text: &[u8]) -> Self {
-        Self { text: String::from_utf8_lossy(text).into() }
+        Self { text: String::from_utf8_lossy(text).into(), may_follow_writes: false }
     }
 
     /// Returns the error code, which is the first word of the reply, such as `ERR`, `WRONGTYPE` or
@@ -85,11 +87,36 @@ impl ServerError {
         Some((slot, NodeAddr::from_redirect(fields.next()?, origin)?))
     }
 
+    /// Notes that this is the reply to a script that may write. Unless it is one of the server's
+    /// refusals, the script may have raised or returned it after its writes.
+    pub(crate) fn mark_as_reply_to_script(&mut self) {
+        // The server appends the position to an error that a script has raised.
+        let is_raised = self.text.contains("@user_script") || self.text.contains("@user_function");
+        let is_refusal = match self.code() {
+            // A script gets these only before its first write.
+            "READONLY" | "OOM" | "MISCONF" | "NOREPLICAS" => true,
+            _ if is_raised => false,
+            // Applications use these words for errors of their own.
+            "TRYAGAIN" => self.text.contains("rehashing of slot"),
+            "LOADING" => self.text.contains("loading the dataset"),
+            "BUSY" => self.text.contains("is busy running"),
+            "MOVED" | "ASK" | "CROSSSLOT" | "CLUSTERDOWN" | "MASTERDOWN" | "NOSCRIPT"
+            | "NOAUTH" | "NOPERM" => true,
+            _ => false,
+        };
+        self.may_follow_writes = !is_refusal;
+    }
+
+    pub(crate) fn may_follow_writes(&self) -> bool {
+        self.may_follow_writes
+    }
+
     pub(crate) fn is_temporary(&self) -> bool {
-        matches!(
-            self.code(),
-            "TRYAGAIN" | "LOADING" | "CLUSTERDOWN" | "MASTERDOWN" | "BUSY" | "READONLY"
-        )
+        !self.may_follow_writes
+            && matches!(
+                self.code(),
+                "TRYAGAIN" | "LOADING" | "CLUSTERDOWN" | "MASTERDOWN" | "BUSY" | "READONLY"
+            )
     }
 
     /// Returns `true` if the node knows no owner of the slot, for example because it has been
@@ -269,7 +296,8 @@ impl Error {
     /// Returns whether the command may have been executed.
     ///
     /// An error reply counts as [`Executed::No`], because servers reject a command as a whole.
-    /// Scripts are an exception: a script may have made writes before it raised an error.
+    /// The error of a script or function counts as [`Executed::Maybe`], because it can follow
+    /// writes, unless the server is known to have refused the call.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -284,6 +312,7 @@ impl Error {
                 Executed::Maybe
             }
             Error::Partial { .. } => Executed::Maybe,
+            Error::Server(error) if error.may_follow_writes => Executed::Maybe,
             Error::Convert { .. } | Error::Decode(_) | Error::Unconfirmed { .. } => Executed::Yes,
             _ => Executed::No,
         }

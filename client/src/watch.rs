@@ -257,6 +257,7 @@ impl Watch<'_> {
             Some(failure) => Err(failure),
             None => match read_exec(values, requests.len()) {
                 ExecResult::Executed(mut results) => {
+                    Request::mark_errors(&requests, &mut results);
                     // `EXEC` clears the watch, so the connection can be reused.
                     self.connection.is_reusable = true;
                     waits.record(&self.endpoint.node, wait_outcome);

@@ -298,6 +298,7 @@ async fn execute(
                 }
                 match read(values, requests.len()) {
                     ExecResult::Executed(mut results) => {
+                        Request::mark_errors(requests, &mut results);
                         waits.record(&endpoint.node, wait_outcome);
                         waits.append_to(&mut results);
                         return Ok(results);

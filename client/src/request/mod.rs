@@ -25,12 +25,13 @@ pub use pending::Pending;
 pub(crate) use pipeline::pipeline;
 pub(crate) use retry::{Action, RetryState, classify, run_to_completion, send_with_retries};
 
+use crate::error::{Error, Result, ServerError};
 use crate::observe::OperationHandle;
 use crate::replicas::ReadFrom;
 use crate::router::RouteQuery;
 use crate::slot::Slot;
 use crate::table::{CommandInfo, Flags, KeySpec, first_stream_option, known, lookup};
-use crate::value::{Arg, ArgWriter};
+use crate::value::{Arg, ArgWriter, Value};
 
 /// A command with its arguments and per-request options.
 #[derive(Debug, Clone, Default)]
@@ -172,6 +173,22 @@ impl Request {
             );
         }
         keys
+    }
+
+    /// Records in an error reply to this request whether it may follow writes.
+    pub(crate) fn mark_error(&self, error: &mut ServerError) {
+        if self.info.is_some_and(CommandInfo::is_script) {
+            error.mark_as_reply_to_script();
+        }
+    }
+
+    /// Like [`Request::mark_error`], for the results of a transaction.
+    pub(crate) fn mark_errors(requests: &[Self], results: &mut [Result<Value>]) {
+        for (request, result) in requests.iter().zip(results) {
+            if let Err(Error::Server(error)) = result {
+                request.mark_error(error);
+            }
+        }
     }
 
     /// Returns `true` for a write, a script that is not read-only, and an unknown command.

@@ -43,7 +43,10 @@ pub(crate) fn classify(
 ) -> Action {
     core.forget_written(request);
     match outcome {
-        Ok(Value::Error(error)) => classify_error(core, request, node, error),
+        Ok(Value::Error(mut error)) => {
+            request.mark_error(&mut error);
+            classify_error(core, request, node, error)
+        }
         Ok(value) => Action::Done(Ok(value)),
         Err(failure) => classify_failure(request, node, failure),
     }
@@ -51,6 +54,7 @@ pub(crate) fn classify(
 
 fn classify_error(core: &Core, request: &Request, node: &NodeHandle, error: ServerError) -> Action {
     match error.code() {
+        _ if error.may_follow_writes() => Action::Done(Err(Error::Server(error))),
         "MOVED" => match error.redirection(node.addr()) {
             Some((slot, addr)) => {
                 core.counters.moved.add(1);

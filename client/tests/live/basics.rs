@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::on_both_servers;
 use crate::support::{Cluster, MAX_WAIT, Server};
 use bytes::Bytes;
-use tsubame_client::{Client, Error, Event, Kind, Route, Script, Slot, Value, commands};
+use tsubame_client::{Client, Error, Event, Executed, Kind, Route, Script, Slot, Value, commands};
 
 on_both_servers! {
     all_command_families_work_in_cluster_and_standalone_mode,
@@ -18,6 +18,7 @@ on_both_servers! {
     messages_arrive_in_publish_order,
     cancelled_commands_do_not_affect_other_replies,
     client_reconnects_to_a_restarted_server,
+    error_of_a_script_may_follow_its_writes,
 }
 
 fn b(text: &str) -> Bytes {
@@ -327,4 +328,37 @@ async fn client_reconnects_to_a_restarted_server(binary: &Path) {
     assert_eq!(client.get("a").as_::<i32>().await.unwrap(), 3);
     restarted.kill().unwrap();
     restarted.wait().unwrap();
+}
+
+async fn error_of_a_script_may_follow_its_writes(binary: &Path) {
+    let server = Server::start(binary, &[]);
+    let client = server.builder().connect().await.unwrap();
+    for failure in [
+        "error('no luck')",
+        "redis.call('LPUSH', KEYS[1], 1)",
+        "return redis.error_reply('TRYAGAIN later')",
+        "error({err = 'CLUSTERDOWN of the application'})",
+    ] {
+        client.set("n", 0).await.unwrap();
+        let source = format!("redis.call('INCR', KEYS[1]) {failure}");
+        let eval = || commands::cmd("EVAL").arg(source.as_str()).arg(1).arg("n");
+        let mut atomic = client.atomic();
+        let in_transaction = atomic.push(eval());
+        let mut batch = client.batch();
+        let in_batch = batch.push(eval());
+        for error in [
+            Script::new(source.as_str()).call(&client).key("n").run::<Value>().await.unwrap_err(),
+            atomic.run().await.unwrap().take(in_transaction).unwrap_err(),
+            batch.run().await.take(in_batch).unwrap_err(),
+        ] {
+            assert_eq!(
+                (error.executed(), error.is_retryable()),
+                (Executed::Maybe, false),
+                "{error}"
+            );
+        }
+        assert_eq!(client.incr("n").await.unwrap(), 4, "{failure} was repeated");
+    }
+    let unknown = client.cmd("EVALSHA").arg("0".repeat(40)).arg(0).await.unwrap_err();
+    assert_eq!(unknown.executed(), Executed::No);
 }
