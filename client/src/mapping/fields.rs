@@ -136,6 +136,10 @@ mod tests {
         check(Plan::Trial(3), br#"{"Trial":3}"#);
         check(Plan::Paid { seats: 2 }, br#"{"Paid":{"seats":2}}"#);
         check((), b"null");
+        check(
+            vec![31.245270191439438, 1.0715660391465826e-75],
+            b"[31.245270191439438,1.0715660391465826e-75]",
+        );
         check(Json(json!(1)), b"1");
         check(Json(json!("1")), br#""1""#);
         check(Json(None::<u8>), b"null");
