@@ -48,9 +48,10 @@ fn timer_deletes_only_keys_that_the_index_was_created_for() {
     run(&mut source.client(), &[create, "HSET k g x"]);
     run(client, &[create]);
     assert_eq!(index_info(client, "temporary"), ":999");
-    import::fail(&server, &source, "--replace", "could delete the new keys");
+    import::fail(&server, &source, "--replace --accept-losses", "could delete the new keys");
     run(client, &["FT.DROPINDEX i"]);
-    import::succeed(&server, &source, "");
+    import::fail(&server, &source, "", "becomes permanent");
+    import::succeed(&server, &source, "--accept-losses");
     assert_replies(client, &[("FT.DROPINDEX i", "+OK"), ("DBSIZE", ":1")]);
 }
 

@@ -85,7 +85,14 @@ async fn read(source: &Deployment, losses: &Losses<'_>) -> Result<BTreeMap<Bytes
             Definition::parse(Words(&words)).map_err(|error| error.to_string()).map(|_| index)
         });
         match checked {
-            Ok(index) => _ = indexes.insert(name, index),
+            Ok(index) => {
+                if index.is_temporary {
+                    let name = name.escape_ascii();
+                    losses
+                        .add(format!("the TEMPORARY search index \"{name}\" becomes permanent"))?;
+                }
+                indexes.insert(name, index);
+            }
             Err(cause) => {
                 losses.add(format!(
                     "the search index \"{}\" cannot be copied: {cause}",
@@ -111,7 +118,7 @@ pub(super) async fn check(
         report.warn(
             "FT.INFO does not show spelling dictionaries or EF_RUNTIME, and in Redis neither aliases \
              nor PHONETIC. Add them on the target if the application uses them. A TEMPORARY \
-             index becomes permanent".to_owned(),
+             index of Redis becomes permanent".to_owned(),
         );
         if source.primaries[0]
             .info("server")
