@@ -106,7 +106,13 @@ impl ReplicaHandshake {
             (_, Format::Redis11 | Format::Redis10) => None,
             // `redis-cli --rdb` gets the format of the server's own RDB file.
             _ if self.rdb_only => Some(configured),
-            // Redis 7.4 has the same handshake as older versions, which cannot load this data.
+            // Redis 7.4 has the same handshake as older versions, which would delete their data and
+            // then fail to load this. Only `rdb-format` can tell.
+            (_, Format::Redis17 | Format::Valkey80 | Format::Valkey80Plain)
+                if self.is_foreign() =>
+            {
+                None
+            }
             _ => Some(Format::Redis12),
         };
         RdbFormats {

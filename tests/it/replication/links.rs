@@ -1,5 +1,7 @@
 //! Replication tests. The ignored tests replicate to and from a real Valkey.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -840,4 +842,24 @@ fn single_writes_and_their_acknowledgements_wake_one_thread_of_a_replica() {
     let sleeps = link_thread_sleeps(&replica) - before;
     let for_timers = start.elapsed().as_millis() as u64 / 20;
     assert!(sleeps < WRITES / 4 + for_timers, "{sleeps} wake-ups");
+}
+
+/// Redis 7.2 would delete its data before it fails to load the snapshot.
+#[test]
+fn replica_that_may_be_too_old_for_field_ttls_is_refused_the_snapshot() {
+    let primary = start("1");
+    let client = &mut primary.client();
+    assert_replies(client, &[("HSET h f v", ":1"), ("HEXPIRE h 1000 FIELDS 1 f", "[:1]")]);
+    for (format, port, expected) in [("auto", "1", "-ERR"), ("redis12", "2", "+FULLRESYNC")] {
+        assert_replies(client, &[(&format!("CONFIG SET rdb-format {format}"), "+OK")]);
+        let mut replica = TcpStream::connect(("127.0.0.1", primary.port)).expect("a connection");
+        let mut lines = BufReader::new(replica.try_clone().expect("a socket")).lines();
+        for (request, expected) in
+            [(format!("REPLCONF listening-port {port}"), "+OK"), ("PSYNC ? -1".into(), expected)]
+        {
+            write!(replica, "{request}\r\n").expect("sent");
+            let reply = lines.by_ref().map_while(Result::ok).find(|line| !line.is_empty());
+            assert!(reply.as_ref().is_some_and(|it| it.starts_with(expected)), "{reply:?}");
+        }
+    }
 }
