@@ -40,8 +40,7 @@ pub(super) async fn run(timeline: &Timeline) -> Infallible {
         let cutoff_ms = unix_ms().saturating_sub(retention.as_millis() as u64);
         // While a slot is missing from the marks, only an earlier time can restore it.
         let own_cutoff_ms = cutoff_ms.min(timeline.complete_ms.get());
-        expire_snapshots(&mut timeline.manifest.borrow_mut(), own_cutoff_ms);
-        if let Err(error) = delete_expired(timeline, cutoff_ms, &mut oldest).await {
+        if let Err(error) = delete_expired(timeline, cutoff_ms, own_cutoff_ms, &mut oldest).await {
             tracing::warn!("Failed to delete expired backup objects: {error}");
             Backup::of(&timeline.server).status().record_error(&error);
         }
@@ -52,10 +51,14 @@ pub(super) async fn run(timeline: &Timeline) -> Infallible {
 async fn delete_expired(
     timeline: &Timeline,
     cutoff_ms: u64,
+    own_cutoff_ms: u64,
     oldest: &mut Oldest,
 ) -> Result<(), StoreError> {
     let (store, id) = (&timeline.store, timeline.id());
-    let catalog = Catalog::load(store).await?;
+    let mut catalog = Catalog::load(store).await?;
+    // This comes first, because the overlap with a rival expires with the own snapshots.
+    record_rivals(timeline, &mut catalog);
+    expire_snapshots(&mut timeline.manifest.borrow_mut(), own_cutoff_ms);
     let stored = catalog.timelines.iter().find(|manifest| manifest.id == id);
     if let Some(first) = stored.and_then(|manifest| manifest.snapshots.first()) {
         delete_until(store, &mut oldest.snapshot, first.number, |n| snapshot_name(&id, n)).await?;
@@ -66,6 +69,24 @@ async fn delete_expired(
         delete_timeline(store, expired).await?;
     }
     Ok(())
+}
+
+/// Adds the rivals of the running timeline to its manifest, also in `catalog`, and reports new ones.
+fn record_rivals(timeline: &Timeline, catalog: &mut Catalog) {
+    let mut manifest = timeline.manifest.borrow_mut();
+    for rival in catalog.rivals(&manifest.id) {
+        if manifest.rivals.insert(rival.clone()) {
+            let error = format!(
+                "Another primary has written the timeline {rival} for the same keys. Give each \
+                 deployment its own backup-url. Neither timeline expires until you delete one"
+            );
+            tracing::warn!("{error}");
+            Backup::of(&timeline.server).status().record_error(&error);
+        }
+    }
+    if let Some(stored) = catalog.timelines.iter_mut().find(|it| it.id == manifest.id) {
+        stored.rivals.clone_from(&manifest.rivals);
+    }
 }
 
 /// Deletes the objects from `next` up to, but not including, `end`.

@@ -113,7 +113,7 @@ impl Catalog {
         has_had_data && !self.has_all_writes(old, new)
     }
 
-    fn has_all_writes(&self, old: &Ancestry, new: &Ancestry) -> bool {
+    pub(crate) fn has_all_writes(&self, old: &Ancestry, new: &Ancestry) -> bool {
         if new.data_set == old.data_set || new.repl_id == old.repl_id {
             return true;
         }

@@ -1,6 +1,6 @@
 //! Reads the manifests of a backup URL, and decides which timeline has each slot at a given time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -94,6 +94,15 @@ impl Claim<'_> {
         })
     }
 
+    /// Returns `true` if both had a slot at the same time, for longer than a failover explains.
+    fn overlaps(&self, other: &Self) -> bool {
+        let is_cluster = self.timeline.node_id.is_some() && other.timeline.node_id.is_some();
+        let overlap_ms =
+            self.until_ms.min(other.until_ms).saturating_sub(self.from_ms.max(other.from_ms));
+        overlap_ms > if is_cluster { CLUSTER_OVERLAP_MS_MAX } else { 0 }
+            && self.slots.intersects(other.slots)
+    }
+
     /// Orders the claims of one slot. The best one is in force at `time_ms` and started last, as a
     /// promoted replica's does. Without one in force, the best one ended last.
     fn rank(&self, goal: Goal, time_ms: u64) -> (bool, u64) {
@@ -179,6 +188,19 @@ impl Catalog {
         windows
     }
 
+    /// Returns the IDs of the timelines that had slots of the timeline `id` at the same time, except
+    /// those that it has continued with all their writes, or that have continued it.
+    pub fn rivals(&self, id: &str) -> BTreeSet<String> {
+        let (own, others): (Vec<_>, Vec<_>) = self.claims().partition(|it| it.timeline.id == id);
+        let is_rival = |other: &&Claim<'_>| {
+            own.iter().find(|own| own.overlaps(other)).is_some_and(|own| {
+                let pair = own.timeline.ancestry.as_ref().zip(other.timeline.ancestry.as_ref());
+                !pair.is_some_and(|(a, b)| self.has_all_writes(a, b) || self.has_all_writes(b, a))
+            })
+        };
+        others.iter().filter(is_rival).map(|it| it.timeline.id.clone()).collect()
+    }
+
     fn claims(&self) -> impl Iterator<Item = Claim<'_>> {
         self.timelines.iter().flat_map(|timeline| {
             let first_ms = timeline.snapshots.first().map_or(u64::MAX, |it| it.time_ms);
@@ -198,13 +220,7 @@ impl Catalog {
 /// which of them the clients used.
 fn conflicting<'a>(claims: &[Claim<'a>]) -> Option<[&'a TimelineManifest; 2]> {
     let mut pairs = claims.iter().flat_map(|a| claims.iter().map(move |b| [a, b]));
-    let found = pairs.find(|[a, b]| {
-        let is_cluster = a.timeline.node_id.is_some() && b.timeline.node_id.is_some();
-        let overlap_ms = a.until_ms.min(b.until_ms).saturating_sub(a.from_ms.max(b.from_ms));
-        a.timeline.id < b.timeline.id
-            && overlap_ms > if is_cluster { CLUSTER_OVERLAP_MS_MAX } else { 0 }
-            && a.slots.intersects(b.slots)
-    });
+    let found = pairs.find(|[a, b]| a.timeline.id < b.timeline.id && a.overlaps(b));
     found.map(|pair| pair.map(|claim| claim.timeline))
 }
 

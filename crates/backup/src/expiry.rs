@@ -16,10 +16,16 @@ pub fn expire_snapshots(manifest: &mut TimelineManifest, cutoff_ms: u64) {
 }
 
 /// Returns the timelines that ended before `cutoff_ms` and have been superseded. The last backup of
-/// a slot stays until a newer one is older than the cutoff, even if the newer one is empty.
+/// a slot stays until a newer one is older than the cutoff, even if the newer one is empty. A
+/// timeline that has a rival stays, because it may be the last backup of another deployment.
 pub fn expired_timelines(catalog: &Catalog, cutoff_ms: u64) -> Vec<&TimelineManifest> {
     let sources = catalog.select(Goal::At(cutoff_ms)).sources;
-    let needed: HashSet<_> = sources.iter().map(|source| &source.timeline.id).collect();
+    let mut needed: HashSet<_> = sources.iter().map(|source| &source.timeline.id).collect();
+    for timeline in &catalog.timelines {
+        for rival in catalog.timelines.iter().filter(|it| timeline.rivals.contains(&it.id)) {
+            needed.extend([&timeline.id, &rival.id]);
+        }
+    }
     let is_expired = |it: &&TimelineManifest| it.time_ms < cutoff_ms && !needed.contains(&it.id);
     catalog.timelines.iter().filter(is_expired).collect()
 }

@@ -16,6 +16,8 @@
 
 use bytes::Bytes;
 use chrono::DateTime;
+use std::collections::BTreeSet;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tsubame_cluster::{SLOTS, SlotSet};
@@ -116,6 +118,10 @@ pub struct TimelineManifest {
     pub snapshots: Vec<Snapshot>,
     /// Oldest first.
     pub ownership: Vec<Ownership>,
+    /// The timelines that had the same slots at the same time, with other writes. They probably
+    /// belong to another deployment, so neither side supersedes the other.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub rivals: BTreeSet<String>,
 }
 
 /// Where the data of a timeline comes from, in terms of replication IDs and offsets.

@@ -215,3 +215,25 @@ fn one_time_backup_of_valkey_with_a_password_restores_its_data() {
         assert_eq!(storage.restore(""), data(&[&source]));
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn retention_keeps_the_backup_of_another_deployment_at_the_same_url() {
+    let storage = Storage::directory();
+    let options = ["--backup-retention", "2", "--backup-snapshot-interval", "1"];
+    let (mut other, mut server) = (storage.start_server(&[]), storage.start_server(&options));
+    fill(&other, "other:");
+    fill(&server, "own:");
+    checkpoint(&[&other, &server]);
+    wait_until("the rival is reported", || server.log().contains("its own backup-url"));
+    let (expected, log) = (data(&[&other]), other.log());
+    let id = log.split("Starting backup timeline ").nth(1).and_then(|it| it.split(' ').next());
+    other.kill();
+    // The first timeline of this server has the rival. The second shows that retention has passed.
+    for _ in 0..2 {
+        checkpoint(&[&server]);
+        server.restart(&storage.server_options(&options));
+    }
+    wait_until("a timeline expires", || server.log().contains("Deleted the expired backup"));
+    assert_eq!(storage.restore(&format!("--id {}", id.expect("a timeline"))), expected);
+}
