@@ -24,7 +24,7 @@ use crate::net::EventLoop;
 use crate::node::shutdown::Shutdown;
 use crate::persistence::Persistence;
 use crate::pubsub::{Monitors, PubSub, Trackers};
-use crate::replication::{DirectAcks, DirectFeeds, DirectLink};
+use crate::replication::{DataGuard, DirectAcks, DirectFeeds, DirectLink};
 use crate::server::command::CommandTable;
 use crate::server::replication::Replication;
 use crate::server::search::SearchIndexes;
@@ -127,6 +127,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             states: vec![
                 Box::new(Persistence::default()),
                 Box::new(Backup::default()),
+                Box::new(DataGuard::default()),
                 Box::new(DirectFeeds::default()),
                 Box::new(DirectAcks::default()),
                 Box::new(DirectLink::default()),

@@ -51,6 +51,8 @@ type Job = Box<dyn FnOnce(&Arc<Server>) + Send>;
 
 /// Persistence state that is shared between threads.
 pub struct Persistence {
+    /// The start has found no file to load.
+    pub has_started_empty: AtomicBool,
     /// Held while a snapshot is running. Only one runs at a time.
     snapshot_lock: Mutex<()>,
     /// The number of snapshots that are waiting for the running one.

@@ -147,6 +147,8 @@ impl DataFiles {
         server: &Arc<Server>,
         checkpoint: Option<UsableCheckpoint>,
     ) -> Result<(), StartError> {
+        let is_empty = self.paths(server).is_empty();
+        Persistence::of(server).has_started_empty.store(is_empty, Ordering::Relaxed);
         let needs_aof = self.aof.is_some();
         if let Some(aof) = self.aof.filter(|_| self.journal.path_to_replay().is_none()) {
             aof.run(server, self.rdb, checkpoint)?;

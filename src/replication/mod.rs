@@ -15,6 +15,7 @@
 mod acks;
 mod apply;
 mod backoff;
+mod data_guard;
 mod direct_acks;
 mod direct_feed;
 mod direct_link;
@@ -31,6 +32,7 @@ mod slow_replicas;
 mod snapshots;
 mod transfer;
 
+pub use data_guard::DataGuard;
 pub use direct_acks::{DirectAcks, FIRST_ACK_TOKEN};
 pub use direct_feed::{DirectFeeds, publish_log};
 pub use direct_link::{DirectLink, LINK, poll_link};

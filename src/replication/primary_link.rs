@@ -16,6 +16,7 @@ use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
 use tsubame_transport::stream::Stream;
 
 use super::apply::StreamReceiver;
+use super::data_guard::{self, DataLoss, Origin};
 use super::direct_link::DirectLink;
 use super::peer::{connect, primary_credentials};
 use super::{backoff, primary_settings, primary_users};
@@ -45,6 +46,9 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// While attempts to connect keep failing for one reason, only one in this interval is logged.
 const REPEATED_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often a replica that refuses to lose its data repeats the reason.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How often a link that may not connect yet checks again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -83,6 +87,8 @@ pub(super) enum LinkError {
          these to the configuration of this server: {0}"
     )]
     Settings(String),
+    #[error(transparent)]
+    DataLoss(#[from] DataLoss),
     #[error("the primary has changed")]
     Replaced,
 }
@@ -108,6 +114,7 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
         needs_full_sync,
         has_sent_failover,
         logged_failure: None,
+        origin: None,
     };
     let mut failed_syncs = 0;
     loop {
@@ -154,6 +161,14 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
                 tracing::error!("Not replicating: {error}");
                 link.needs_full_sync = true;
             }
+            // The refusal is final, because the primary would look intact after its next restart.
+            LinkError::DataLoss(_) => loop {
+                tracing::error!(
+                    "Refusing to replace the data of this replica: {error}. To keep the data, run \
+                     REPLICAOF NO ONE. To discard it, then run REPLICAOF {host} {port}"
+                );
+                tokio::time::sleep(REFUSAL_LOG_INTERVAL).await;
+            },
             LinkError::ColdRead => {
                 tracing::warn!("Requesting a full synchronization: {error}");
                 link.needs_full_sync = true;
@@ -202,6 +217,8 @@ struct PrimaryLink {
     has_sent_failover: bool,
     /// When a failed attempt was last logged, and its error.
     logged_failure: Option<(Instant, String)>,
+    /// The origin of the primary at the last synchronization of this link.
+    origin: Option<Origin>,
 }
 
 /// The primary's reply to PSYNC.
@@ -297,7 +314,14 @@ impl PrimaryLink {
         let is_tsubame = self.handshake(&mut connection, (host, port)).await?;
         primary_settings::check(&self.server, &mut connection, is_tsubame).await?;
         primary_users::copy_if_replacing(&self.server, (host, port)).await;
-        match self.send_psync(&mut connection).await? {
+        let origin = match is_tsubame && self.server.cluster().is_none() {
+            true => data_guard::ask_origin(&mut connection).await?,
+            false => Origin::default(),
+        };
+        if let Some(last) = &self.origin {
+            data_guard::check_origin(&self.server, last, &origin)?;
+        }
+        let db = match self.send_psync(&mut connection).await? {
             PsyncReply::Continue(id) => {
                 complete_failover(&self.server);
                 if let Some(id) = id {
@@ -305,22 +329,25 @@ impl PrimaryLink {
                     record_repl_id_in_aof(&self.server);
                 }
                 tracing::info!("Successful partial resynchronization with primary.");
-                self.apply(connection, self.server.replication.selected_db(), is_tsubame).await
+                self.server.replication.selected_db()
             }
             PsyncReply::FullResync { offset, .. }
                 if !self.needs_full_sync
                     && should_replace_restarted_primary(&self.server, offset) =>
             {
-                Err(LinkError::PrimaryLostData)
+                return Err(LinkError::PrimaryLostData);
             }
             PsyncReply::FullResync { id, offset } => {
+                data_guard::check_history(&self.server, self.generation, id)?;
                 // After a forced failover, the new primary may lack some of this server's writes.
                 complete_failover(&self.server);
                 tracing::info!("Full resync from primary: {id}:{offset}");
-                let db = self.full_sync(&mut connection, id, offset).await?;
-                self.apply(connection, db, is_tsubame).await
+                self.full_sync(&mut connection, id, offset).await?
             }
-        }
+        };
+        self.origin = Some(origin);
+        data_guard::record_sync(&self.server);
+        self.apply(connection, db, is_tsubame).await
     }
 
     /// Authenticates and announces this replica's capabilities. Waits for each reply, because Redis

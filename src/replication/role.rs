@@ -51,6 +51,7 @@ fn promote(server: &Server, log: &mut PendingWrites, term: Option<u64>) {
         tracing::warn!("Becoming a primary by request although {reason}");
     }
     let has_diverged = server.replication.halt().is_some_and(|halt| halt.has_diverged);
+    super::data_guard::record_promotion(server);
     server.promote(term);
     if server.status.has_used_replay_time.swap(false, Ordering::Relaxed) {
         // The other replicas have used their own clocks, so they need a full synchronization.

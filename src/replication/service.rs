@@ -56,6 +56,7 @@ pub fn start(server: Arc<Server>) -> io::Result<JoinHandle<()>> {
         }
         Ok(())
     });
+    super::data_guard::record_start(&server);
     let (sender, requests) = unbounded_channel();
     let _ = server.replication.requests.set(sender);
     std::thread::Builder::new().name("replication".into()).spawn(move || {

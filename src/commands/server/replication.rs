@@ -9,7 +9,7 @@ use tsubame_cluster::role::{Role, Upstream};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::replication::{FailoverError, abort_failover, request_role, start_failover};
+use crate::replication::{DataGuard, FailoverError, abort_failover, request_role, start_failover};
 use crate::server::replication::{
     Failover, FailoverState, NATIVE_CAPA, REPLAY_SETTINGS, RdbFilter, ReplicaState, SyncRequest,
     TSUBAME_CAPA,
@@ -331,6 +331,11 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 let settings = cx.server.config.get(&names.map(str::as_bytes).collect::<Vec<_>>());
                 cx.reply.array(2 * settings.len());
                 settings.into_iter().flat_map(<[_; 2]>::from).for_each(|it| cx.reply.bulk(&it));
+                return Ok(());
+            }
+            // Specific to Tsubame: whether this server has restarted without its data.
+            b"origin" => {
+                cx.reply.simple(&DataGuard::describe_origin(cx.server));
                 return Ok(());
             }
             b"rdb-only" => handshake.rdb_only = parse_i64(value) == Some(1),

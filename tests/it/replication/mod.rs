@@ -1,5 +1,6 @@
 //! Primaries and replicas outside a cluster.
 
+mod data_guard;
 mod faults;
 pub(crate) mod full_sync;
 pub(crate) mod links;
