@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use tsubame_base::shard::WakeSet;
@@ -147,7 +148,9 @@ impl DataFiles {
         server: &Arc<Server>,
         checkpoint: Option<UsableCheckpoint>,
     ) -> Result<(), StartError> {
-        let is_empty = self.paths(server).is_empty();
+        let is_empty = !self.aof.as_ref().is_some_and(AofStartup::exists)
+            && self.rdb.is_none()
+            && self.journal.path_to_replay().is_none();
         Persistence::of(server).has_started_empty.store(is_empty, Ordering::Relaxed);
         let needs_aof = self.aof.is_some();
         if let Some(aof) = self.aof.filter(|_| self.journal.path_to_replay().is_none()) {

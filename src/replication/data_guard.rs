@@ -53,7 +53,9 @@ impl DataGuard {
 
     /// Returns the reply to `REPLCONF origin`.
     pub fn describe_origin(server: &Server) -> String {
-        let is_empty = Persistence::of(server).has_started_empty.load(Ordering::Relaxed)
+        // In a chain, a replica gets its data back before it passes any on.
+        let is_empty = !server.replication.is_replica()
+            && Persistence::of(server).has_started_empty.load(Ordering::Relaxed)
             && !Self::of(server).has_synchronized.load(Ordering::Relaxed);
         format!("{} {}", server.status.run_id, if is_empty { EMPTY } else { "loaded" })
     }
@@ -107,7 +109,7 @@ pub(super) fn check_origin(
     current: &Origin,
 ) -> Result<(), DataLoss> {
     let has_lost_data = current.has_started_empty && current.run_id != last.run_id;
-    match has_lost_data && is_persistent(server) && server.engine.store.key_count() > 0 {
+    match has_lost_data && is_persistent(server) && server.engine.store.has_keys() {
         true => Err(DataLoss::PrimaryRestartedEmpty),
         false => Ok(()),
     }
@@ -117,7 +119,7 @@ pub(super) fn check_origin(
 /// another history than at the promotion may have taken over since, as it does with Sentinel.
 pub(super) fn check_history(server: &Server, generation: u64, id: ReplId) -> Result<(), DataLoss> {
     let is_stale = DataGuard::of(server).directive_link.get() == Some(&generation)
-        && server.engine.store.key_count() > 0
+        && server.engine.store.has_keys()
         && std::fs::read(promotion_path(server)).is_ok_and(|it| ReplId::parse(&it) == Some(id));
     if is_stale { Err(DataLoss::StaleDirective) } else { Ok(()) }
 }

@@ -53,8 +53,22 @@ fn replica_follows_a_primary_that_has_its_data() {
     // The same process has a new history, and the next one has only a journal.
     call(&mut primary.client(), "DEBUG CHANGE-REPL-ID");
     check(&primary);
-    primary.restart(&options);
+    primary.kill();
+    primary.start_again(&options);
     check(&primary);
+}
+
+#[test]
+fn replica_follows_a_replica_that_restarts_empty() {
+    let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);
+    call(&mut primary.client(), "SET k 1");
+    let mut middle = start_replica(&primary, OPTIONS);
+    let last = start_replica(&middle, SAVE);
+    middle.restart(&[OPTIONS, &["--replicaof", "127.0.0.1", "1"]].concat());
+    wait_until("the last replica retries", || last.log().contains("NOMASTERLINK"));
+    call(&mut primary.client(), "SET k 2");
+    replicaof(&middle, &primary);
+    wait_until("it follows", || call(&mut last.client(), "GET k") == r#""2""#);
 }
 
 #[test]
