@@ -177,7 +177,10 @@ impl<'a> Workload<'a> {
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
             4 | 5 if has(Feature::Multi) => self.transfer_by_multi(group),
-            6 if has(Feature::Scripts) && self.rng.random_bool(0.2) => {
+            6 if has(Feature::Scripts)
+                && !self.plan.shares_config()
+                && self.rng.random_bool(0.2) =>
+            {
                 library_state::call(self.plan, &mut self.router, group, new_id(), &mut self.rng)
             }
             6 if has(Feature::Scripts) => self.transfer_by_script(group),
