@@ -146,6 +146,20 @@ impl Definition {
         })
     }
 
+    /// Checks the paths of the fields from position `first` on. This is separate from parsing,
+    /// because a stored definition must still load.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if a path has an invalid or unsupported regular expression.
+    pub fn check_patterns(&self, first: usize) -> Result<(), Error> {
+        let mut fields = self.fields[first..].iter().filter(|_| self.key_type == KeyType::Json);
+        fields.try_for_each(|Field { identifier, .. }| {
+            let checked = Path::parse(identifier).and_then(|path| path.check_patterns());
+            checked.map_err(|error| invalid!("Invalid JSONPath '{}': {error}", shown(identifier)))
+        })
+    }
+
     /// Parses the words up to and including `SCHEMA`.
     fn parse_options(words: &mut Words<'_>) -> Result<Self, Error> {
         check_size(*words)?;

@@ -490,7 +490,7 @@ fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     let index = edit.catalog.create(args.at(1), &args.from(2).iter().collect::<Vec<_>>())?;
     edit.check(args, &index, index.definition().idle_max.is_some())?;
     if !edit.origin.is_replay() {
-        index.definition().check_graph_options(0)?;
+        check_new_fields(args, &index.definition(), 0)?;
         if edit.server.is_cluster() && index.definition().idle_max.is_some() {
             return Err(CommandError::err(
                 "TEMPORARY is not supported in cluster mode. Let the keys expire instead, with EXPIRE",
@@ -499,6 +499,16 @@ fn create(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     edit.skips_scan = index.definition().skips_scan;
     start_index(edit.server, edit.ks, &index, edit.skips_scan);
+    Ok(())
+}
+
+/// Checks the fields from position `first` on, which a client has defined.
+fn check_new_fields(args: &Args<'_>, definition: &Definition, first: usize) -> CommandResult {
+    definition.check_graph_options(first)?;
+    // With these commands, a restore repeats a stored definition.
+    if !args.is(0, CREATEIFNX.name) && !args.is(0, ALTERIFNX.name) {
+        definition.check_patterns(first)?;
+    }
     Ok(())
 }
 
@@ -531,7 +541,7 @@ fn alter(edit: &mut Edit<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     if !edit.origin.is_replay() {
         let old = index.definition();
-        Definition::clone(&old).with_fields(words)?.check_graph_options(old.fields.len())?;
+        check_new_fields(args, &Definition::clone(&old).with_fields(words)?, old.fields.len())?;
     }
     if edit.skips_scan {
         edit.server.search.apply_queues(edit.ks.store);

@@ -202,3 +202,44 @@ fn changes_of_an_index_that_a_replica_has_skipped_do_not_stop_it() {
     }
     wait_until("the last write arrives", || call(follower, "EXISTS key") == ":1");
 }
+
+#[test]
+fn unsupported_regular_expression_is_refused_in_a_new_schema_but_loads_from_a_file() {
+    let options = ["--appendonly", "yes"];
+    let mut server = start(&options);
+    let client = &mut server.client();
+    run(client, &[r#"FT.CREATE valid ON JSON SCHEMA $.a[?(@=~"^x")] AS a TAG"#]);
+    let path = r#"$.a[?(@=~"^(?!tmp)")]"#;
+    for path in [path, r#"$..a[?@.b&&!match(@.c,"(")]"#, r#"$[?count(@[?search(@,"[")])>0]"#] {
+        for command in ["FT.CREATE i ON JSON SCHEMA", "FT.ALTER valid SCHEMA ADD"] {
+            let reply = call(client, &format!("{command} {path} AS b TAG"));
+            assert!(reply.starts_with('-') && reply.contains("regular expression"), "{reply}");
+        }
+    }
+    assert_replies(client, &[("FT._LIST", "[+valid]")]);
+
+    // This is the log of an earlier version.
+    server.kill();
+    let log = server.dir().join("appendonlydir/appendonly.aof.1.incr.aof");
+    let mut bytes = std::fs::read(&log).expect("the AOF exists");
+    for line in [
+        &*format!("FT.CREATE i ON JSON SCHEMA {path} AS a TAG $.g AS g TAG"),
+        &*format!("FT.ALTER i SCHEMA ADD {path} AS b TAG"),
+        r#"JSON.SET d $ {"a":["x"],"g":"y"}"#,
+    ] {
+        encode(&mut bytes, &Vec::from_iter(line.split(' ')));
+    }
+    std::fs::write(log, bytes).expect("the AOF is writable");
+    server.start_again(&options);
+    assert_eq!(keys(&mut server.client(), "@g:{y}"), "d");
+    run(&mut server.client(), &["SAVE"]);
+    let (loaded, restored) = (&mut start(&[]), start(&[]));
+    let file = server.dir().join("dump.rdb");
+    std::fs::copy(&file, loaded.dir().join("dump.rdb")).expect("the snapshot exists");
+    loaded.restart(&[]);
+    let restore = format!("restore {} --to 127.0.0.1:{}", file.display(), restored.port);
+    Storage::directory().succeed(&restore);
+    for server in [&*loaded, &restored] {
+        assert_eq!(keys(&mut server.client(), "@g:{y}"), "d");
+    }
+}

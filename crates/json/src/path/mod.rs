@@ -1,6 +1,7 @@
 //! JSONPath: RFC 9535, the extensions of Redis, and its legacy paths.
 
 mod filter;
+mod literal_patterns;
 mod parse;
 mod parse_filter;
 mod pattern;

@@ -82,7 +82,8 @@ async fn read(source: &Deployment, losses: &Losses<'_>) -> Result<BTreeMap<Bytes
                 return Err("FT.INFO shows \\n or \\r, which may stand for a line break".into());
             }
             let words = Vec::from_iter(index.definition.iter().map(|word| &word[..]));
-            Definition::parse(Words(&words)).map_err(|error| error.to_string()).map(|_| index)
+            let checked = Definition::parse(Words(&words)).and_then(|it| it.check_patterns(0));
+            checked.map_err(|error| error.to_string()).map(|()| index)
         });
         match checked {
             Ok(index) => {

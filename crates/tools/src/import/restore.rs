@@ -120,7 +120,15 @@ impl Restore {
         for args in &self.contents.search_statements {
             let (node, name) = (&self.target.primaries[0], String::from_utf8_lossy(&args[0]));
             let args = Vec::from_iter(args[1..].iter().cloned().map(Bytes::from));
-            indexes::call::<()>(node, &name, &args).await?;
+            match indexes::call::<()>(node, &name, &args).await {
+                // A stored schema can have a regular expression that is refused in a new one.
+                Err(error) if error.to_string().contains("Invalid JSONPath") => {
+                    indexes::call::<()>(node, &format!("{}IFNX", name.replace('.', "._")), &args)
+                        .await?;
+                    report.warn(format!("{error}. The index has been restored nevertheless"));
+                }
+                result => result?,
+            }
         }
         let (progress, mut count) = (report.progress("Restoring keys", self.key_count), 0);
         let write = async |number, keys: Vec<SourceKey>| {
