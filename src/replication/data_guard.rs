@@ -1,5 +1,5 @@
-//! Keeps a standalone replica from replacing the only copy of some data, after a restart that nobody
-//! has followed with a command. In a cluster or a group, the nodes decide this together.
+//! Keeps a standalone replica from replacing the only copy of some data, after a restart. In a
+//! cluster or a group, the nodes decide this together.
 //!
 //! A `REPLICAOF` command starts a new link, which is never refused its first synchronization.
 
@@ -115,8 +115,8 @@ pub(super) fn check_origin(
     }
 }
 
-/// Checks a full synchronization from the history `id`, for the link of `generation`. A primary with
-/// another history than at the promotion may have taken over since, as it does with Sentinel.
+/// Checks a full synchronization from the history `id`, for the link of `generation`. A primary
+/// with another history than at the promotion may have taken over since, as it does with Sentinel.
 pub(super) fn check_history(server: &Server, generation: u64, id: ReplId) -> Result<(), DataLoss> {
     let is_stale = DataGuard::of(server).directive_link.get() == Some(&generation)
         && server.engine.store.has_keys()
