@@ -71,7 +71,7 @@ async fn delete_expired(
     Ok(())
 }
 
-/// Adds the rivals of the running timeline to its manifest, also in `catalog`, and reports new ones.
+/// Adds the rivals of the running timeline to its manifest and to `catalog`. Reports new ones.
 fn record_rivals(timeline: &Timeline, catalog: &mut Catalog) {
     let mut manifest = timeline.manifest.borrow_mut();
     for rival in catalog.rivals(&manifest.id) {

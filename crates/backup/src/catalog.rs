@@ -188,8 +188,8 @@ impl Catalog {
         windows
     }
 
-    /// Returns the IDs of the timelines that had slots of the timeline `id` at the same time, except
-    /// those that it has continued with all their writes, or that have continued it.
+    /// Returns the IDs of the timelines that had slots of the timeline `id` at the same time,
+    /// except those that it has continued with all their writes, or that have continued it.
     pub fn rivals(&self, id: &str) -> BTreeSet<String> {
         let (own, others): (Vec<_>, Vec<_>) = self.claims().partition(|it| it.timeline.id == id);
         let is_rival = |other: &&Claim<'_>| {
