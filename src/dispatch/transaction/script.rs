@@ -164,7 +164,7 @@ fn run_locked(
     if !has_barrier && callee.is_stateful() {
         return Err(Stop::NeedsBarrier);
     }
-    // Another client may have had the barrier since the lookup. A removed library has no state left.
+    // Another client may have had the barrier since the lookup. A removed library has no state.
     if has_barrier
         && origin.is_top_level()
         && callee.is_outdated(&executor.server.scripting.functions)

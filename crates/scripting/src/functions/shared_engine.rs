@@ -1,4 +1,4 @@
-//! The one engine in which libraries keep their state. All workers use it, under the global barrier.
+//! The one engine in which libraries keep their state. Workers use it under the global barrier.
 
 #![expect(unsafe_code, reason = "lets one Lua interpreter move between threads")]
 
