@@ -89,6 +89,7 @@ impl Default for Persistence {
     fn default() -> Self {
         let (jobs, job_receiver) = channel();
         Self {
+            has_started_empty: AtomicBool::default(),
             snapshot_lock: Mutex::new(()),
             waiting_snapshots: AtomicUsize::new(0),
             load_lock: Mutex::new(()),
