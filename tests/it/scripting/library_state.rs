@@ -86,8 +86,8 @@ fn every_kind_of_state_is_shared_by_all_workers() {
 }
 
 #[test]
-#[ignore = "needs Redis"]
-fn redis_has_the_same_counters() {
+#[ignore = "needs redis-server-8.8"]
+fn redis_8_has_the_same_counters() {
     check_counters(&Server::start_binary(&redis(), &[]));
 }
 
