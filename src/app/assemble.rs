@@ -131,6 +131,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
                 Box::new(DirectAcks::default()),
                 Box::new(DirectLink::default()),
                 Box::new(crate::node::shared_config::LocalConfig::default()),
+                Box::new(crate::server::member_auth::MemberAuth::default()),
                 Box::new(Migration::default()),
                 Box::new(Shutdown::default()),
                 Box::new(SlotsReplyCache::default()),

@@ -62,20 +62,17 @@ impl MigrateConnection {
         Self { peer, db: None, last_used: Instant::now() }
     }
 
-    /// Sends `preamble_count` commands with a status as their reply, and one whose reply is a bulk
-    /// string of at most `bytes_max`. The connection is unusable after any error.
+    /// Sends a command with a status as its reply, and one whose reply is a bulk string of at most
+    /// `bytes_max`. The connection is unusable after any error.
     pub(super) async fn query(
         &mut self,
         request: &[u8],
-        preamble_count: usize,
         bytes_max: usize,
         time_limit: Duration,
     ) -> Result<Bytes, PeerError> {
         self.peer.set_timeout(time_limit);
         self.peer.write(request).await?;
-        for _ in 0..preamble_count {
-            self.peer.read_reply(0).await?.into_status()?;
-        }
+        self.peer.read_reply(0).await?.into_status()?;
         match self.peer.read_reply(bytes_max).await? {
             Reply::Bulk(bytes) => Ok(bytes),
             other => Err(other.unexpected()),

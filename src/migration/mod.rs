@@ -107,7 +107,7 @@ pub struct Migration {
     /// `None` if the thread could not be started.
     tasks: OnceLock<Option<UnboundedSender<BoxedFuture>>>,
     connections: Arc<ConnectionCache>,
-    /// These are logged in as `primaryuser`, so MIGRATE must not use them.
+    /// These are logged in as this node, so MIGRATE must not use them.
     primary_connections: Arc<ConnectionCache>,
 }
 

@@ -1,7 +1,7 @@
 //! Runs a command on other primaries of the cluster, for example a query that names no key.
 //!
 //! The connections are like those of a slot migration: they follow `tls-replication` and log in
-//! with `primaryuser` and `primaryauth`. This module does not know what the replies mean.
+//! as a member, or else as `primaryuser`. This module does not know what the replies mean.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use tsubame_transport::peer::PeerError;
 use super::connection::MigrateConnection;
 use super::{MigrateTarget, Migration};
 use crate::dispatch::Ticket;
-use crate::replication::{connect, primary_credentials};
+use crate::replication::{connect, log_in};
 use crate::server::Server;
 use crate::server::command::CommandError;
 
@@ -117,9 +117,8 @@ pub async fn ask_in_database(
 }
 
 struct Request {
+    /// `SELECT`, followed by the query.
     bytes: Vec<u8>,
-    /// The number of commands that precede the query.
-    preamble_count: usize,
     /// The limit for the reply.
     time_limit: Duration,
 }
@@ -127,11 +126,7 @@ struct Request {
 impl Request {
     fn new(server: &Server, db: u16, command: &Args<'_>) -> Self {
         let time_limit = Duration::from_millis(server.config.node_timeout_ms());
-        let mut request = Request { bytes: Vec::new(), preamble_count: 1, time_limit };
-        if let Some(credentials) = primary_credentials(server) {
-            credentials.write_auth(&mut request.bytes);
-            request.preamble_count += 1;
-        }
+        let mut request = Request { bytes: Vec::new(), time_limit };
         write_command(&mut request.bytes, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
         write_command(&mut request.bytes, command.iter());
         request
@@ -142,10 +137,10 @@ impl Request {
         server: &Server,
         connection: &mut MigrateConnection,
     ) -> Result<Vec<u8>, PeerError> {
-        let Self { bytes, preamble_count, time_limit } = self;
+        let Self { bytes, time_limit } = self;
         let bytes_max =
             usize::try_from(server.config.proto_max_bulk_len.get()).unwrap_or(usize::MAX);
-        let reply = connection.query(bytes, *preamble_count, bytes_max, *time_limit).await?;
+        let reply = connection.query(bytes, bytes_max, *time_limit).await?;
         Ok(reply.into())
     }
 }
@@ -186,15 +181,20 @@ async fn ask(
     loop {
         let cached = cache.take(target);
         let was_cached = cached.is_some();
-        let mut connection = match cached {
-            Some(connection) => connection,
-            None => match connect(server, (host, *port), time_limit).await {
-                Ok(peer) => MigrateConnection::new(peer),
-                Err(_) => return Err(unreachable()),
-            },
+        let exchange = async {
+            let mut connection = match cached {
+                Some(connection) => connection,
+                None => {
+                    let mut peer = connect(server, (host, *port), time_limit).await?;
+                    peer.set_timeout(request.time_limit);
+                    log_in(server, &mut peer, (host, *port)).await?;
+                    MigrateConnection::new(peer)
+                }
+            };
+            request.send(server, &mut connection).await.map(|reply| (reply, connection))
         };
-        match request.send(server, &mut connection).await {
-            Ok(reply) => {
+        match exchange.await {
+            Ok((reply, mut connection)) => {
                 connection.last_used = Instant::now();
                 cache.put(target, connection);
                 return Ok(reply);

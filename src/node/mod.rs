@@ -1,7 +1,7 @@
 //! Operations that involve several services: shutdown, the role and settings of a cluster node, and
 //! changes of the listening addresses.
 
-mod bus_auth;
+pub mod bus_auth;
 pub mod cluster;
 pub mod consensus;
 pub mod group;

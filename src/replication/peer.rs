@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tsubame_base::sys::unix_ms;
-use tsubame_transport::peer::{Credentials, PeerConnection, PeerError};
+use tsubame_transport::peer::{PeerConnection, PeerError};
 
 use crate::server::Server;
 use crate::session::{ClientFlags, ClientInfo, ConnId};
@@ -24,13 +24,6 @@ pub async fn connect(
     let tls = server.network.tls.context_if(server.config.tls_replication.get())?;
     let source = server.config.bind_source_addr.string().parse().ok();
     PeerConnection::connect(address, source, tls, time_limit).await
-}
-
-/// Returns `primaryuser` and `primaryauth`, or `None` if there is no password.
-pub fn primary_credentials(server: &Server) -> Option<Credentials> {
-    let (user, password) = (server.config.primaryuser.string(), server.config.primaryauth.string());
-    let user = (!user.is_empty()).then(|| user.into_bytes());
-    (!password.is_empty()).then(|| Credentials { user, password: password.into_bytes() })
 }
 
 /// Lists an outgoing connection in `CLIENT LIST` until it is dropped.

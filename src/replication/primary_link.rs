@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+use tsubame_cluster::NodeId;
 use tsubame_config::{RdbFormat, UnsupportedCommand, VALKEY_VERSION};
 use tsubame_storage::extension::UnknownExtension;
 use tsubame_transport::log_protocol_error;
@@ -17,8 +18,8 @@ use tsubame_transport::stream::Stream;
 
 use super::apply::StreamReceiver;
 use super::direct_link::DirectLink;
-use super::peer::{connect, primary_credentials};
-use super::{backoff, primary_settings, primary_users};
+use super::peer::connect;
+use super::{backoff, login, primary_settings, primary_users};
 use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::Persistence;
 use crate::persistence::full_sync::FullSync;
@@ -27,7 +28,7 @@ use crate::replication::abort_failover;
 use crate::replication::failover::complete_failover;
 use crate::replication::role::{record_repl_id_in_aof, should_replace_restarted_primary};
 use crate::server::Server;
-use crate::server::member_auth::{self, CHALLENGE_REQUEST, Login, MEMBER_USER};
+use crate::server::member_auth::{self, Scope};
 use crate::server::replication::{Halt, LinkState, NATIVE_CAPA, ReplId, TSUBAME_CAPA};
 
 /// The delay before reconnecting after a failure.
@@ -346,10 +347,7 @@ impl PrimaryLink {
             return Err(LinkError::Rejected { command: "PING", answer: reply });
         }
         self.log_step("Primary replied to PING, replication can continue...");
-        match member_auth::is_used(&self.server) {
-            true => self.log_in_as_member(connection, address).await?,
-            false => self.authenticate(connection).await?,
-        }
+        self.log_in(connection, address).await?;
         let port = match config.replica_announce_port.get() {
             0 if config.tls_replication.get() && config.tls_port.get() != 0 => {
                 config.tls_port.get()
@@ -376,27 +374,29 @@ impl PrimaryLink {
         self.wait_for_term(connection).await.map(|()| is_tsubame)
     }
 
-    async fn log_in_as_member(
+    async fn log_in(
         &self,
         connection: &mut PeerConnection,
         address: (&str, u16),
     ) -> Result<(), LinkError> {
-        let status = |reply| match reply {
-            Reply::Status(text) => Ok(text),
-            answer => Err(LinkError::Rejected { command: "AUTH", answer }),
-        };
-        let challenge =
-            status(connection.request(&["AUTH", MEMBER_USER, CHALLENGE_REQUEST]).await?)?;
-        let login = Login::new(&self.server, address, challenge).ok_or(LinkError::Stranger)?;
-        let proof = status(connection.request(&["AUTH", MEMBER_USER, &login.password()]).await?)?;
-        if login.is_confirmed_by(&proof) { Ok(()) } else { Err(LinkError::Stranger) }
-    }
-
-    async fn authenticate(&self, connection: &mut PeerConnection) -> Result<(), LinkError> {
-        let Some(credentials) = primary_credentials(&self.server) else { return Ok(()) };
-        connection.authenticate(&credentials).await.map_err(|error| match error {
+        let to_link_error = |error| match error {
             PeerError::Rejected(text) => LinkError::Auth(text),
             error => error.into(),
+        };
+        if !member_auth::is_required_of_replicas(&self.server) {
+            return login::log_in(&self.server, connection, address).await.map_err(to_link_error);
+        }
+        let primary = self.primary_at(address).ok_or(LinkError::Stranger)?;
+        let login = login::log_in_as_member(&self.server, connection, Scope::Replication, primary);
+        if login.await.map_err(to_link_error)? { Ok(()) } else { Err(LinkError::Stranger) }
+    }
+
+    /// Returns the ID of this node's primary, if it has the address that was dialed.
+    fn primary_at(&self, dialed: (&str, u16)) -> Option<NodeId> {
+        self.server.cluster()?.read(|cluster| {
+            let primary = cluster.node(cluster.myself().replica_of?);
+            let port = primary.address.data_port(cluster.settings().tls_replication);
+            ((&*primary.address.ip, port) == dialed).then_some(primary.id)
         })
     }
 

@@ -10,7 +10,8 @@ use tsubame_acl::write_file;
 use tsubame_consensus::Section;
 use tsubame_transport::peer::Reply;
 
-use super::peer::{connect, primary_credentials};
+use super::login::log_in;
+use super::peer::connect;
 use super::primary_link::repl_timeout;
 use crate::server::Server;
 
@@ -36,9 +37,7 @@ fn are_shared(server: &Server) -> bool {
 async fn copy(server: &Server, primary: (&str, u16)) -> Result<(), Box<dyn Error + Send + Sync>> {
     // The replication link may have a login that allows nothing else.
     let mut connection = connect(server, primary, repl_timeout(server)).await?;
-    if let Some(credentials) = primary_credentials(server) {
-        connection.authenticate(&credentials).await?;
-    }
+    log_in(server, &mut connection, primary).await?;
     connection.send(&["ACL", "LIST"]).await?;
     let (users, mut count) = (&server.users, 0);
     // Roles precede the users that have them.

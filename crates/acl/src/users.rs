@@ -1,8 +1,9 @@
 //! The user registry and authentication.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::Thread;
 
 use parking_lot::RwLock;
 use tsubame_base::protocol::escape_arg;
@@ -60,6 +61,8 @@ pub struct Users {
     default_account: Arc<Account>,
     /// Whether new connections are authenticated automatically. Read once per connection.
     allows_anonymous: AtomicBool,
+    /// The thread that is unparked after each change.
+    watcher: OnceLock<Thread>,
     pub log: AclLog,
 }
 
@@ -88,7 +91,8 @@ impl Users {
         let name = DEFAULT_USER.as_bytes().to_vec();
         let accounts = RwLock::new([(name, default_account.clone())].into());
         let allows_anonymous = AtomicBool::new(false);
-        let this = Self { accounts, default_account, allows_anonymous, log: AclLog::default() };
+        let (watcher, log) = Default::default();
+        let this = Self { accounts, default_account, allows_anonymous, watcher, log };
         this.replace_all(users, requirepass);
         this
     }
@@ -147,13 +151,18 @@ impl Users {
 
     // Updates
 
+    /// Unparks `thread` after each later change of a user or a role. There is only one such thread.
+    pub fn watch(&self, thread: Thread) {
+        assert!(self.watcher.set(thread).is_ok(), "the users already have a watcher");
+    }
+
     /// Implements CONFIG SET requirepass.
     pub fn set_default_password(&self, password: &[u8]) {
         let _accounts = self.accounts.write();
         let mut user = User::clone(&self.default_account.user());
         user.set_password(password);
         self.default_account.replace_user(user);
-        self.update_allows_anonymous();
+        self.finish_change();
     }
 
     /// Implements ACL SETUSER: applies the rules atomically, creating the user if necessary.
@@ -166,7 +175,7 @@ impl Users {
         // Hold the lock across the read and the write, so that concurrent changes are not lost.
         let mut accounts = self.accounts.write();
         let revocation = apply_rules(&mut accounts, name, rules, context)?;
-        self.update_allows_anonymous();
+        self.finish_change();
         Ok(revocation)
     }
 
@@ -186,6 +195,7 @@ impl Users {
             user.resolve_roles(|name| find(&accounts, name))?;
             revocations.extend(update_account(account, user));
         }
+        self.finish_change();
         Ok(revocations)
     }
 
@@ -211,6 +221,7 @@ impl Users {
         let removed = accounts.remove(name);
         if let Some(account) = &removed {
             account.mark_deleted();
+            self.finish_change();
         }
         removed.is_some()
     }
@@ -242,7 +253,7 @@ impl Users {
                 }
             }
         }
-        self.update_allows_anonymous();
+        self.finish_change();
         outcome
     }
 
@@ -257,15 +268,16 @@ impl Users {
             user.restrict_login(new);
             account.replace_user(user);
         }
-        self.update_allows_anonymous();
+        self.finish_change();
         outcome
     }
 
-    /// Recomputes `allows_anonymous`. The caller holds the `accounts` lock, so the stored flag
-    /// reflects the latest change.
-    fn update_allows_anonymous(&self) {
+    /// Recomputes `allows_anonymous`, and wakes the watcher. The caller holds the `accounts` lock,
+    /// so both see the latest change.
+    fn finish_change(&self) {
         let user = self.default_account.user();
         self.allows_anonymous.store(user.is_enabled() && user.is_nopass(), Ordering::Release);
+        self.watcher.get().inspect(|thread| thread.unpark());
     }
 }
 

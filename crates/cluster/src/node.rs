@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::message::{InSyncList, NodeFlags, Ports, Predecessor};
 use super::settings::{ClientAnnounce, Millis};
+use super::state::Proof;
 use super::{NodeId, SlotSet};
 
 /// A key into the node table. Unlike the node ID, it does not change at the end of a handshake.
@@ -121,6 +122,8 @@ pub struct Node {
     pub is_dropping_publishes: bool,
     /// The last message of the node showed that it is not a Tsubame server with RPC support.
     pub is_foreign: bool,
+    /// What its last message has proved.
+    pub proof: Proof,
     pub wait_mode: WaitMode,
     /// The newest known list of this primary.
     pub in_sync: Option<InSyncList>,
@@ -173,6 +176,7 @@ impl Node {
             inbound: None,
             is_dropping_publishes: false,
             is_foreign: false,
+            proof: Proof::None,
             wait_mode: WaitMode::Unknown,
             in_sync: None,
             is_unfit: false,

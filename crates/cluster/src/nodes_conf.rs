@@ -180,6 +180,11 @@ impl NodesConf {
             let ids: Vec<_> = self.removed.iter().map(NodeId::as_str).collect();
             out.push_str(&format!(" removedNodes {}", ids.join(",")));
         }
+        let proven = self.nodes.iter().filter(|node| node.flags.intersects(NodeFlags::PROVEN));
+        let proven = Vec::from_iter(proven.map(|node| node.id.as_str()));
+        if !proven.is_empty() {
+            out.push_str(&format!(" provenNodes {}", proven.join(",")));
+        }
         for (id, Address { ip, port, bus_port, .. }) in &self.lost_addresses {
             out.push_str(&format!(" lostAddress {id}={ip}:{port}@{bus_port}"));
         }
@@ -245,6 +250,9 @@ impl NodesConf {
             } else if pair[0].eq_ignore_ascii_case("removedNodes") {
                 let ids = pair[1].split(',').map(|id| NodeId::parse(id.as_bytes()));
                 self.removed = ids.collect::<Option<_>>()?;
+            } else if pair[0].eq_ignore_ascii_case("provenNodes") {
+                let proven = self.nodes.iter_mut().filter(|it| pair[1].contains(it.id.as_str()));
+                proven.for_each(|node| node.flags.insert(NodeFlags::PROVEN));
             } else if pair[0].eq_ignore_ascii_case("lostAddress") {
                 let (id, address) = pair[1].split_once('=').filter(|it| !it.1.contains(','))?;
                 self.lost_addresses

@@ -262,13 +262,13 @@ directives! {
     /// none of their own.
     cluster_broadcast_keyspace_events: Bool = yes_no("cluster-broadcast-keyspace-events", false),
     // The next three directives are specific to Tsubame.
-    /// Rejects cluster bus peers that do not have `cluster-bus-secret`, if it is set. Use `no` only
-    /// while adding the secret to a running cluster.
+    /// Rejects cluster bus peers that lack `cluster-bus-secret`, or else the password. Use `no` only
+    /// while adding the secret to a running cluster, or while downgrading one.
     cluster_bus_auth_required: Bool = yes_no("cluster-bus-auth-required", true),
     /// A second secret that the cluster bus accepts while `cluster-bus-secret` is rotated.
     cluster_bus_previous_secret: Text = text("cluster-bus-previous-secret").sensitive(),
-    /// Shared secret that authenticates nodes on the cluster bus. Leave it unset in a cluster that
-    /// has Valkey or Redis nodes.
+    /// Shared secret that authenticates nodes on the cluster bus, in place of the password. Leave
+    /// it unset in a cluster that has Valkey or Redis nodes.
     cluster_bus_secret: Text = text("cluster-bus-secret").sensitive(),
     // From Redis 8.
     /// Percentage of commands that are checked for compatibility with cluster mode.

@@ -97,10 +97,10 @@ impl Transport {
         let ids = timeout(IDLE_TIMEOUT, stream.receive(2 * NodeId::LEN)).await??;
         let (caller, callee) = ids.split_at(ids.len() / 2);
         // Checked for each request, because either node may be removed from the cluster.
+        let is_authenticated = stream.is_authenticated();
         let is_allowed = || {
-            self.cluster.read(|cluster| {
-                cluster.myself().id.as_bytes() == callee && cluster.lookup_node(caller).is_ok()
-            })
+            self.cluster.read(|cluster| cluster.myself().id.as_bytes() == callee)
+                && self.may_be_node(caller, is_authenticated)
         };
         while is_allowed() {
             let request = timeout(IDLE_TIMEOUT, stream.receive(FRAME_BYTES_MAX)).await??;
@@ -108,7 +108,7 @@ impl Transport {
                 break;
             }
             let request = match self.strip_version(&request, caller) {
-                Ok(json) => self.admit(parse(json)?, stream.is_authenticated()),
+                Ok(json) => self.admit(parse(json)?, is_authenticated),
                 Err(error) => Err(error),
             };
             let response = match request {
@@ -145,6 +145,14 @@ impl Transport {
     pub(crate) fn check_authentication_is_required(&self) -> Result<(), ConsensusError> {
         let is_required = self.bus.auth_policy().borrow().is_required();
         if is_required { Ok(()) } else { Err(self.unauthenticated()) }
+    }
+
+    /// Returns `true` if a peer that claims this ID is believed to be a member.
+    fn may_be_node(&self, id: &[u8], is_authenticated: bool) -> bool {
+        self.cluster.read(|cluster| {
+            let node = cluster.lookup_node(id).map(|key| cluster.node(key));
+            node.is_ok_and(|node| is_authenticated || !cluster.must_prove(node))
+        })
     }
 
     /// Refuses shared configuration from an unauthenticated peer. Also refuses it if this node
@@ -222,6 +230,9 @@ impl Transport {
         mut stream: RpcStream,
         request: &[u8],
     ) -> io::Result<Response> {
+        if !stream.is_authenticated() && !self.may_be_node(node.as_bytes(), false) {
+            return Err(io::Error::other("it is no member, or has not proved the password"));
+        }
         stream.send(request).await?;
         let bytes = stream.receive(FRAME_BYTES_MAX).await?;
         let response = Response { bytes, is_authenticated: stream.is_authenticated() };

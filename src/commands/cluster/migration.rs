@@ -13,6 +13,7 @@ use crate::commands::{
 };
 use crate::migration::slots::start_slot_export;
 use crate::server::Server;
+use crate::server::member_auth;
 use crate::server::slot_migrations::{
     DUPLICATE_IMPORT, MigrationState, RedisImport, SlotMigration, SlotRanges,
 };
@@ -250,13 +251,14 @@ fn start_exports(cx: &Cx<'_>, args: &Args<'_>, mut first_name: Option<NodeId>) -
     })
 }
 
-/// Fails unless the client may run `CLUSTER MIGRATESLOTS`. The permission for `SYNCSLOTS` alone must
-/// not allow a client to send keys to another node.
+/// Fails unless the client is a member or may run `CLUSTER MIGRATESLOTS`. The permission for
+/// `SYNCSLOTS` alone must not allow a client to send keys to another node.
 fn check_may_export(cx: &Cx<'_>) -> CommandResult {
     let is_allowed = cx.client.user.as_ref().is_some_and(|account| {
         cx.server.may_run(&account.user(), cx.client.db, &["CLUSTER", "MIGRATESLOTS"])
     });
     let message = "This user has no permissions to run the 'cluster|migrateslots' command";
+    let is_allowed = is_allowed || member_auth::is_member(cx.server, cx.client);
     if is_allowed { Ok(()) } else { Err(CommandError::NoPerm(message.into())) }
 }
 
@@ -455,6 +457,7 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         };
         Err(CommandError::err(message))
     })?;
+    member_auth::start_import(cx.server, cx.client);
     cx.client.slot_import = Some(Arc::new(job));
     cx.client.set_flag(ClientFlags::REPLICA | ClientFlags::SLOT_IMPORT, true);
     Ok(())

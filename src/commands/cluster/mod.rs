@@ -21,6 +21,7 @@ pub use slots_cache::SlotsReplyCache;
 use std::ops::RangeInclusive;
 
 use crate::commands::{Arity, CommandError, CommandSpec, Cx, Group, Run};
+use crate::node::bus_auth;
 use crate::server::Server;
 use crate::server::slot_migrations::SlotRanges;
 use tsubame_base::protocol::{Args, parse_i64};
@@ -30,7 +31,10 @@ use tsubame_storage::keyspace::Keyspace;
 
 /// Returns the text of CLUSTER INFO.
 pub(in crate::commands) fn info_text(server: &Server, cluster: &ClusterHandle) -> String {
-    cluster.with(|cluster, _| describe::info(cluster)) + &consensus_info_text(server)
+    let (mut text, protection) =
+        cluster.with(|cluster, _| (describe::info(cluster), bus_auth::protection(server, cluster)));
+    text.extend(protection.map(|it| format!("cluster_bus_protection:{it}\r\n")));
+    text + &consensus_info_text(server)
 }
 
 /// Returns the fields of CLUSTER INFO that Redis and Valkey do not have.

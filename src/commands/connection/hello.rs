@@ -7,7 +7,7 @@ use tsubame_config::{TSUBAME_VERSION, VALKEY_VERSION};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::server::member_auth::{self, CHALLENGE_REQUEST, MEMBER_USER};
+use crate::server::member_auth::{self, CHALLENGE_REQUEST, Scope};
 use crate::server::{Server, describe_client, truncate_at_nul};
 use crate::session::ClientFlags;
 
@@ -86,12 +86,14 @@ fn auth(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             (DEFAULT_USER.as_bytes(), password)
         }
     };
-    if user != MEMBER_USER.as_bytes() || !member_auth::is_accepted(cx.server) {
+    let Some(scope) = Scope::of_user(cx.server, user) else {
         authenticate(cx, args.at(0), user, password)?;
         cx.reply.ok();
-    } else if password == CHALLENGE_REQUEST.as_bytes() {
+        return Ok(());
+    };
+    if password == CHALLENGE_REQUEST.as_bytes() {
         cx.reply.simple(&member_auth::challenge(cx.client));
-    } else if let Some(proof) = member_auth::log_in(cx.server, cx.client, password) {
+    } else if let Some(proof) = member_auth::log_in(cx.server, cx.client, scope, password) {
         cx.reply.simple(&proof);
     } else {
         log_auth_failure(cx, user, args.at(0));

@@ -28,7 +28,7 @@ use super::handover::{self, Handover};
 use super::{feeds, syncslots_command};
 use crate::dispatch::on_worker;
 use crate::persistence::snapshot::slots::{BatchEvent, QUEUE_BYTES, SlotBatch, SnapshotPoints};
-use crate::replication::{ClientRegistration, connect, primary_credentials};
+use crate::replication::{ClientRegistration, connect, log_in};
 use crate::server::replication::TSUBAME_CAPA;
 use crate::server::slot_migrations::{MigrationState, SlotMigration};
 use crate::server::{PauseKind, PausePurpose, Server};
@@ -416,12 +416,12 @@ impl Export {
         let connecting = connect(&self.server, (&host, port), self.repl_timeout());
         let mut connection = connecting.await.map_err(ExportError::Connecting)?;
         self.job.set_state(MigrationState::Establishing);
-        if let Some(credentials) = primary_credentials(&self.server) {
-            connection.authenticate(&credentials).await.map_err(|error| match error {
+        log_in(&self.server, &mut connection, (&host, port)).await.map_err(
+            |error| match error {
                 PeerError::Rejected(text) => ExportError::Auth(text),
                 error => error.into(),
-            })?;
-        }
+            },
+        )?;
         let SlotMigration { name, source, ranges, .. } = &*self.job;
         let mut args = vec!["CLUSTER", "SYNCSLOTS", "ESTABLISH", "SOURCE", source.as_str()];
         args.extend(["NAME", name.as_str(), "SLOTSRANGE"]);

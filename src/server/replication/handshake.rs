@@ -25,7 +25,7 @@ pub struct ReplicaHandshake {
     pub supports_eof: bool,
     /// `capa psync2`: the replica accepts a new replication ID in `+CONTINUE`.
     pub supports_psync2: bool,
-    /// The challenge that a member of a replication group has yet to answer.
+    /// The challenge that another member has yet to answer.
     pub challenge: Option<String>,
     /// The replica's cluster node ID.
     pub node: Option<NodeId>,

@@ -204,10 +204,11 @@ fn authentication_can_be_enabled_and_disabled_in_a_running_cluster() {
 #[test]
 fn passwords_with_an_open_bus_cause_a_warning() {
     let warns = |options: &[&str]| start_node(options).log().contains("accepts unauthenticated");
-    assert!(warns(&["--requirepass", "pw"]));
+    assert!(warns(&["--requirepass", "pw", "--cluster-bus-auth-required", "no"]));
     assert!(warns(&["--user", "app", "on", ">pw"]));
     assert!(warns(&["--cluster-bus-secret", OLD, "--cluster-bus-auth-required", "no"]));
     assert!(!warns(&["--requirepass", "pw", "--cluster-bus-secret", OLD]));
+    assert!(!warns(&["--requirepass", "pw"]));
     assert!(!warns(&[]));
 }
 

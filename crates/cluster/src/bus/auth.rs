@@ -1,11 +1,11 @@
-//! Authentication of bus connections with a shared secret.
+//! Authentication of bus connections with a shared key.
 //!
 //! After an exchange of nonces, all bytes travel in records. Each record carries an HMAC for every
-//! secret of its sender. The first record in each direction is empty and completes the handshake.
+//! key of its sender. The first record in each direction is empty and completes the handshake.
 //!
 //! ```text
 //! hello   | "TSBAUTH1" | nonce (32) |
-//! record  | payload length (u32, big endian) | tag count (u8) | payload | tags (32 each) |
+//! record  | payload length (u32, big endian) | tag counts (u8) | payload | tags (32 each) |
 //! ```
 //!
 //! The design is in `docs/internals/bus-authentication.md`. This module does not know the messages
@@ -13,9 +13,11 @@
 
 use std::io;
 
-use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use super::keys::{AuthPolicy, TAG_BYTES, TAGS_MAX};
+use crate::state::Proof;
 
 /// Maximum payload of a record. This bounds the data that is buffered before verification.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 64 << 10;
@@ -23,68 +25,25 @@ pub(super) const PAYLOAD_BYTES_MAX: usize = 64 << 10;
 /// The first bytes of an authenticated connection. An unauthenticated one starts with `RCmb`.
 pub(super) const MAGIC: [u8; 8] = *b"TSBAUTH1";
 
-/// Differs from [`MAGIC`], so that the answer to a challenge is never the tag of a record.
-const PROOF_PREFIX: &[u8] = b"TSBLINK1";
-
 const NONCE_BYTES: usize = 32;
 const HEADER_BYTES: usize = 5;
-const TAG_BYTES: usize = 32;
-/// One tag for the current secret and one for the previous secret.
-const TAGS_MAX: usize = 2;
-
-/// The secrets of this node, and whether peers must prove that they know one.
-pub struct AuthPolicy {
-    keys: Vec<hmac::Key>,
-    is_required: bool,
-}
-
-impl AuthPolicy {
-    /// Empty secrets are ignored. Without any secret, authentication is off.
-    pub fn new(secrets: [&[u8]; TAGS_MAX], is_required: bool) -> Self {
-        let secrets = secrets.into_iter().filter(|secret| !secret.is_empty());
-        let keys: Vec<_> = secrets.map(|key| hmac::Key::new(hmac::HMAC_SHA256, key)).collect();
-        Self { is_required: is_required && !keys.is_empty(), keys }
-    }
-
-    /// Returns `true` if this node can authenticate connections.
-    pub fn is_enabled(&self) -> bool {
-        !self.keys.is_empty()
-    }
-
-    /// Returns `true` if this node rejects unauthenticated connections.
-    pub fn is_required(&self) -> bool {
-        self.is_required
-    }
-
-    /// Answers the challenge of a node on another kind of connection, with a tag for each secret.
-    pub fn prove(&self, challenge: &[u8]) -> Vec<u8> {
-        let input = [PROOF_PREFIX, challenge].concat();
-        self.keys.iter().flat_map(|key| hmac::sign(key, &input).as_ref().to_vec()).collect()
-    }
-
-    /// Returns `true` if `proof` answers `challenge` with one of the secrets.
-    pub fn accepts(&self, challenge: &[u8], proof: &[u8]) -> bool {
-        self.has_valid_tag(&[PROOF_PREFIX, challenge].concat(), proof)
-    }
-
-    fn has_valid_tag(&self, input: &[u8], tags: &[u8]) -> bool {
-        // `hmac::verify` compares in constant time.
-        let is_valid = |tag| self.keys.iter().any(|key| hmac::verify(key, input, tag).is_ok());
-        tags.chunks(TAG_BYTES).take(TAGS_MAX).any(is_valid)
-    }
-}
 
 /// An authentication failure, during or after the handshake.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AuthError {
     #[error("the peer does not use cluster-bus-secret")]
     NotOffered,
-    #[error("the peer uses cluster-bus-secret, which is not set on this node")]
+    #[error("the peer has a password or cluster-bus-secret, and this node has neither")]
     NotConfigured,
-    #[error("the peer closed the connection; its cluster-bus-secret may be different or unset")]
+    #[error("the peer closed the connection; its password or cluster-bus-secret may differ")]
     Rejected,
-    #[error("the peer has a different cluster-bus-secret, or its data was modified in transit")]
+    #[error("the peer has another password or cluster-bus-secret, or its data was modified")]
     BadTag,
+    #[error(
+        "protected mode accepts only nodes on this host. Give all nodes a password or \
+         cluster-bus-secret, or set protected-mode no"
+    )]
+    Protected,
     #[error("the peer sent a malformed record")]
     Malformed,
     #[error(transparent)]
@@ -106,6 +65,8 @@ pub(super) struct Direction {
     nonces: [[u8; NONCE_BYTES]; 2],
     /// The number of the next record.
     sequence: u64,
+    /// What the last received record has proved.
+    pub(super) proof: Proof,
 }
 
 /// Both directions of an authenticated connection.
@@ -158,6 +119,8 @@ pub(super) struct Record {
     /// The payload, followed by the tags.
     body: Vec<u8>,
     payload_len: usize,
+    /// The number of tags, at the end, whose keys the sender has retired.
+    retired_count: usize,
 }
 
 impl Record {
@@ -167,33 +130,33 @@ impl Record {
         payload_max: usize,
     ) -> Result<Self, AuthError> {
         let header: [u8; HEADER_BYTES] = read_array(reader).await?;
-        let [len @ .., tags] = header;
-        let (payload_len, tags) = (u32::from_be_bytes(len) as usize, usize::from(tags));
-        if payload_len > payload_max || tags > TAGS_MAX {
+        let [len @ .., counts] = header;
+        let payload_len = u32::from_be_bytes(len) as usize;
+        let (tags, retired_count) = (usize::from(counts & 0xf), usize::from(counts >> 4));
+        if payload_len > payload_max || tags > TAGS_MAX || retired_count > tags {
             return Err(AuthError::Malformed);
         }
         let mut body = vec![0; payload_len + tags * TAG_BYTES];
         reader.read_exact(&mut body).await?;
-        Ok(Self { header, body, payload_len })
+        Ok(Self { header, body, payload_len, retired_count })
     }
 }
 
 impl Direction {
     fn new(sender: Role, nonces: [[u8; NONCE_BYTES]; 2]) -> Self {
-        Self { sender, nonces, sequence: 0 }
+        Self { sender, nonces, sequence: 0, proof: Proof::None }
     }
 
     /// Encodes the next record.
     pub(super) fn seal(&mut self, policy: &AuthPolicy, payload: &[u8]) -> Vec<u8> {
         assert!(payload.len() <= PAYLOAD_BYTES_MAX, "the caller splits long payloads");
-        let mut record = Vec::with_capacity(HEADER_BYTES + payload.len() + TAGS_MAX * TAG_BYTES);
+        let (tags, retired_count) = policy.tag_counts();
+        let mut record = Vec::with_capacity(HEADER_BYTES + payload.len() + tags * TAG_BYTES);
         record.extend((payload.len() as u32).to_be_bytes());
-        record.push(policy.keys.len() as u8);
+        record.push((retired_count << 4 | tags) as u8);
         let input = self.next_tag_input(&record, payload);
         record.extend_from_slice(payload);
-        for key in &policy.keys {
-            record.extend_from_slice(hmac::sign(key, &input).as_ref());
-        }
+        policy.sign(&input, &mut record);
         record
     }
 
@@ -205,7 +168,8 @@ impl Direction {
     ) -> Result<Vec<u8>, AuthError> {
         let (payload, tags) = record.body.split_at(record.payload_len);
         let input = self.next_tag_input(&record.header, payload);
-        if !policy.has_valid_tag(&input, tags) {
+        self.proof = policy.verify(&input, tags, record.retired_count);
+        if self.proof == Proof::None {
             return Err(AuthError::BadTag);
         }
         record.body.truncate(record.payload_len);
@@ -213,7 +177,7 @@ impl Direction {
     }
 
     /// The bytes that the tags of the next record cover. The payload enters as its digest, so it is
-    /// hashed once however many secrets there are.
+    /// hashed once however many keys there are.
     fn next_tag_input(&mut self, header: &[u8], payload: &[u8]) -> Vec<u8> {
         let sequence = self.sequence.to_be_bytes();
         self.sequence += 1;
@@ -327,7 +291,7 @@ mod tests {
 
     #[test]
     fn oversized_record_is_rejected_by_its_header() {
-        for header in [[0, 1, 0, 1, 1], [0, 0, 0, 0, 3]] {
+        for header in [[0, 1, 0, 1, 1], [0, 0, 0, 0, 15], [0, 0, 0, 0, 0x21]] {
             let result = open(&mut Direction::new(Role::Initiator, NONCES), &header);
             assert!(matches!(result, Err(AuthError::Malformed)), "{header:?}");
         }

@@ -12,7 +12,9 @@ use tokio::sync::watch;
 use tsubame_base::sys::monotonic_ms;
 use tsubame_transport::stream::Stream;
 
-use super::auth::{self, AuthError, AuthPolicy, Direction, PAYLOAD_BYTES_MAX, Record, Session};
+use super::auth::{self, AuthError, Direction, PAYLOAD_BYTES_MAX, Record, Session};
+use super::keys::AuthPolicy;
+use crate::state::{Handshake, Proof};
 
 /// Peers retry several times a second, so failures are logged as warnings only this often.
 const WARNING_INTERVAL_MS: u64 = 10_000;
@@ -20,7 +22,7 @@ const WARNING_INTERVAL_MS: u64 = 10_000;
 /// The room that is made for a message before its bytes arrive. A heartbeat fits into it.
 const RESERVED_BYTES_MAX: usize = 16 << 10;
 
-/// The current authentication settings. They change with CONFIG SET.
+/// The current authentication settings. They change with CONFIG SET and with the users.
 pub type PolicyWatch = watch::Receiver<Arc<AuthPolicy>>;
 
 /// A connection that may carry messages.
@@ -38,15 +40,20 @@ impl Channel {
     pub(super) async fn open<F: Future<Output = io::Result<Stream>>>(
         connect: impl Fn() -> F,
         policy: PolicyWatch,
+        handshake: Handshake,
     ) -> Result<Self, AuthError> {
         let current = policy.borrow().clone();
+        let handshake = if current.is_required() { Handshake::Required } else { handshake };
         let (mut stream, mut session) = (connect().await?, None);
-        if current.is_enabled() {
+        if current.is_enabled() && handshake != Handshake::Skipped {
             match auth::initiate(&mut stream, &current).await {
                 Ok(established) => session = Some(established),
-                Err(error) if current.is_required() => return Err(error),
+                Err(error) if handshake == Handshake::Required => return Err(error),
                 Err(error) => {
-                    log_failure(peer_addr(&stream), &error);
+                    // Redis and Valkey cannot prove a password, so that is no cause for a warning.
+                    if !current.admission().needs_password {
+                        log_failure(peer_addr(&stream), &error);
+                    }
                     stream = connect().await?;
                 }
             }
@@ -70,6 +77,11 @@ impl Channel {
 
     pub(super) fn peer(&self) -> Option<SocketAddr> {
         peer_addr(&self.stream)
+    }
+
+    /// Returns what the handshake has proved.
+    pub(super) fn proof(&self) -> Proof {
+        self.session.as_ref().map_or(Proof::None, |session| session.incoming.proof)
     }
 
     /// Completes when authentication becomes required, unless this channel is authenticated.
@@ -104,8 +116,9 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn is_authenticated(&self) -> bool {
-        self.incoming.is_some()
+    /// Returns what the last record has proved.
+    pub(super) fn proof(&self) -> Proof {
+        self.incoming.as_ref().map_or(Proof::None, |incoming| incoming.proof)
     }
 
     /// Consumes `prefix` if the input starts with it. Returns `true` if it does.

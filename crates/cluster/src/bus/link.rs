@@ -22,7 +22,7 @@ use super::rpc::{self, RpcStream};
 use crate::handle::ClusterHandle;
 use crate::message::{DecodeError, FrameError, LIGHT_HEADER_LEN, Message, frame_len, peek_type};
 use crate::node::LinkId;
-use crate::state::{PUBLISH_OVERHEAD_BYTES, QUEUED_BYTES_MAX, QueueState};
+use crate::state::{Handshake, PUBLISH_OVERHEAD_BYTES, QUEUED_BYTES_MAX, QueueState};
 
 /// Maximum message size on a link that is not yet associated with a node.
 const UNKNOWN_PEER_MESSAGE_MAX: usize = 1 << 20;
@@ -129,6 +129,7 @@ pub(super) struct Target {
     /// The TLS context, or `None` if the bus does not use TLS.
     pub(super) tls: io::Result<Option<Arc<TlsContext>>>,
     pub(super) policy: PolicyWatch,
+    pub(super) handshake: Handshake,
 }
 
 /// Opens an outbound connection and serves it.
@@ -139,7 +140,7 @@ pub(super) async fn connect(
     handle: Arc<ClusterHandle>,
     send_queue: SendQueue,
 ) {
-    let opening = Channel::open(|| open_stream(&target), target.policy.clone());
+    let opening = Channel::open(|| open_stream(&target), target.policy.clone(), target.handshake);
     let channel = match timeout(target.timeout, opening).await {
         Ok(channel) => channel,
         Err(elapsed) => Err(AuthError::Io(elapsed.into())),
@@ -158,7 +159,7 @@ pub(super) async fn connect(
             return;
         }
     };
-    if events.send(Event::Connected(link)).await.is_ok() {
+    if events.send(Event::Connected(link, channel.proof())).await.is_ok() {
         serve(link, channel, events, handle, send_queue).await;
     }
 }
@@ -229,7 +230,8 @@ pub(super) async fn serve(
             let (len, message) = read_message(link, &mut reader, &handle).await?;
             unyielded_bytes += len;
             let Some(message) = message else { continue };
-            if events.send(Event::Message { link, len, message }).await.is_err() {
+            let proof = reader.proof();
+            if events.send(Event::Message { link, len, message, proof }).await.is_err() {
                 return Err::<(), LinkError>(LinkError::Closed);
             }
         }

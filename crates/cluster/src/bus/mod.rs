@@ -9,6 +9,7 @@
 
 mod auth;
 mod channel;
+mod keys;
 mod link;
 mod listen;
 mod rpc;
@@ -24,8 +25,8 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-pub use auth::AuthPolicy;
 pub use channel::PolicyWatch;
+pub use keys::{AuthPolicy, PASSWORDS_MAX, PasswordKey, RETIRED_PASSWORDS_MAX};
 pub use link::probe_port;
 pub use listen::bind;
 pub use rpc::RpcStream;
@@ -37,7 +38,7 @@ use super::handle::ClusterHandle;
 use super::message::Message;
 use super::node::LinkId;
 use super::settings::{ClusterSettings, Millis};
-use super::state::{Output, ReplState, ReplicaLink, SiteRole, TICK};
+use super::state::{Applicant, Output, Proof, ReplState, ReplicaLink, SiteRole, TICK};
 use tsubame_transport::stream::Stream;
 use tsubame_transport::ticker::Ticker;
 use tsubame_transport::tls::TlsContext;
@@ -62,6 +63,12 @@ pub trait BusHost: Send + Sync + 'static {
 
     /// Returns the authentication policy for bus connections.
     fn auth_policy(&self) -> PolicyWatch;
+
+    /// Returns `true` if protected mode refuses a connection from this address.
+    fn is_protected_from(&self, peer: SocketAddr) -> bool;
+
+    /// Starts to check whether a node has the password of this one, and meets it if so.
+    fn check_applicant(&self, applicant: Applicant);
 
     /// Returns `true` if a failure to write `nodes.conf` is not fatal
     /// (`cluster-config-save-behavior best-effort`).
@@ -108,8 +115,8 @@ pub trait BusHost: Send + Sync + 'static {
 
 enum Event {
     Accepted { channel: Box<Channel>, peer: SocketAddr, local: SocketAddr },
-    Connected(LinkId),
-    Message { link: LinkId, len: usize, message: Message },
+    Connected(LinkId, Proof),
+    Message { link: LinkId, len: usize, message: Message, proof: Proof },
     Closed(LinkId),
     Rpc(Box<RpcStream>),
 }
@@ -214,8 +221,10 @@ impl Bus {
         let handle = self.handle.clone();
         let host = &self.host;
         let (repl_state, replica_links) = (host.repl_state(), host.replica_links());
+        let admission = host.auth_policy().borrow().admission();
         let (mut accepted, mut closed) = (Vec::new(), Vec::new());
         let outputs = handle.with_outputs(|cluster, now| {
+            cluster.set_admission(admission);
             cluster.set_repl_state(repl_state);
             cluster.set_replica_links(&replica_links);
             for event in events {
@@ -228,8 +237,12 @@ impl Bus {
                         );
                         accepted.push((link, *channel));
                     }
-                    Event::Connected(link) => cluster.on_connected(now, link),
-                    Event::Message { link, len, message } => {
+                    Event::Connected(link, proof) => {
+                        cluster.set_proof(link, proof);
+                        cluster.on_connected(now, link);
+                    }
+                    Event::Message { link, len, message, proof } => {
+                        cluster.set_proof(link, proof);
                         cluster.on_message(now, link, len, &message);
                     }
                     Event::Closed(link) => {
@@ -266,12 +279,14 @@ impl Bus {
             Output::Connect { link, ip, port } => {
                 let (source, timeout) = (self.source, connect_timeout(&*self.host));
                 let (tls, policy) = (self.host.tls(), self.host.auth_policy());
+                let handshake = self.handle.read(|cluster| cluster.handshake_for(link));
                 self.open_link(link, |events, handle, send_queue| {
-                    let target = link::Target { ip, port, source, timeout, tls, policy };
+                    let target = link::Target { ip, port, source, timeout, tls, policy, handshake };
                     tokio::spawn(link::connect(link, target, events, handle, send_queue))
                         .abort_handle()
                 });
             }
+            Output::CheckApplicant(applicant) => self.host.check_applicant(applicant),
             Output::Close { link } => {
                 self.links.remove(&link);
             }
@@ -364,7 +379,7 @@ async fn accept(
                 }
                 let (host, events) = (host.clone(), events.clone());
                 let task = tokio::spawn(async move {
-                    match handshake(socket, &*host).await.map(Box::new) {
+                    match handshake(socket, peer, &*host).await.map(Box::new) {
                         // Sending fails only after the loop has ended.
                         Ok(channel) => {
                             drop(events.send(Event::Accepted { channel, peer, local }).await);
@@ -387,13 +402,21 @@ async fn accept(
 
 async fn handshake(
     socket: tokio::net::TcpStream,
+    peer: SocketAddr,
     host: &dyn BusHost,
 ) -> Result<Channel, AuthError> {
     // A failure only affects latency.
     let _ = socket.set_nodelay(true);
     let handshakes = async {
-        let stream = Stream::accept_node(socket, host.tls()?).await?;
-        Channel::accept(stream, host.auth_policy()).await
+        let tls = host.tls()?;
+        let has_certificate = tls.is_some();
+        let stream = Stream::accept_node(socket, tls).await?;
+        let channel = Channel::accept(stream, host.auth_policy()).await?;
+        let is_anonymous = !has_certificate && channel.proof() == Proof::None;
+        if is_anonymous && host.is_protected_from(peer) {
+            return Err(AuthError::Protected);
+        }
+        Ok(channel)
     };
     timeout(connect_timeout(host), handshakes).await.map_err(io::Error::from)?
 }

@@ -16,6 +16,7 @@ use super::auth::AuthError;
 use super::channel::{Channel, Reader, Writer};
 use super::link::{Target, open_stream};
 use super::{BusHost, connect_timeout};
+use crate::state::{Handshake, Proof};
 
 /// Takes the place of the signature of a bus message.
 pub(super) const MAGIC: [u8; 4] = *b"TSrp";
@@ -38,8 +39,10 @@ impl RpcStream {
         (ip, port): (String, u16),
     ) -> io::Result<Self> {
         let (timeout, tls, policy) = (connect_timeout(host), host.tls(), host.auth_policy());
-        let target = Target { ip, port, source, timeout, tls, policy };
-        let channel = Channel::open(|| open_stream(&target), target.policy.clone());
+        let target =
+            Target { ip, port, source, timeout, tls, policy, handshake: Handshake::Optional };
+        let channel =
+            Channel::open(|| open_stream(&target), target.policy.clone(), target.handshake);
         let channel = channel.await.map_err(|error| match error {
             // The kind tells a process that has ended from a host that is unreachable.
             AuthError::Io(error) => error,
@@ -51,9 +54,9 @@ impl RpcStream {
         Ok(Self { reader, writer, forbidden })
     }
 
-    /// Returns `true` if the peer has proved that it knows `cluster-bus-secret`.
+    /// Returns `true` if the peer has proved that it has `cluster-bus-secret` or a password.
     pub fn is_authenticated(&self) -> bool {
-        self.reader.is_authenticated()
+        self.reader.proof() != Proof::None
     }
 
     pub async fn send(&mut self, payload: &[u8]) -> io::Result<()> {

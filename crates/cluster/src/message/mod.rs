@@ -131,6 +131,9 @@ bitflags! {
         const LIGHT_MODULE = 1 << 12;
         /// A replica that considers its own primary failed.
         const MY_PRIMARY_FAIL = 1 << 13;
+        /// It has proved a password, so only authenticated messages can be its own. A Tsubame
+        /// extension, which is sent only on authenticated links.
+        const PROVEN = 1 << 15;
     }
 }
 
@@ -193,6 +196,8 @@ bitflags! {
         const UNFIT = 1 << 10;
         /// With `FORCE_ACK`: an operator or the primary has named the sender as the successor.
         const MANUAL = 1 << 11;
+        /// If the sender has a password, it can prove that on the bus.
+        const PASSWORD_KEYS = 1 << 12;
     }
 }
 

@@ -2,7 +2,7 @@
 
 use rand::Rng;
 
-use super::{Authority, Cluster};
+use super::{Authority, Cluster, Proof};
 use crate::NodeId;
 use crate::message::{
     Body, Extension, Gossip, Header, HeartbeatKind, Message, MessageFlags, NodeFlags,
@@ -33,7 +33,10 @@ impl Cluster {
             ports: me.address.ports(self.settings.tls_cluster),
             flags: me.flags,
             cluster_ok: self.is_ok(),
-            message_flags: self.message_flags() | self.in_sync_flags() | MessageFlags::RPC,
+            message_flags: self.message_flags()
+                | self.in_sync_flags()
+                | MessageFlags::RPC
+                | MessageFlags::PASSWORD_KEYS,
         };
         Message { header: Some(Box::new(header)), body }
     }
@@ -61,6 +64,7 @@ impl Cluster {
             return;
         };
         let (receiver, inbound, now) = (state.node, state.inbound, self.now);
+        let is_authenticated = state.proof != Proof::None;
         let mut supports_extensions = state.supports_extensions;
         if let Some(node) = receiver.and_then(|key| self.nodes.get_mut(&key)) {
             supports_extensions |= node.has_flag(NodeFlags::EXTENSIONS);
@@ -70,7 +74,11 @@ impl Cluster {
                 _ => {}
             }
         }
-        let gossip = self.pick_gossip(receiver);
+        let mut gossip = self.pick_gossip(receiver);
+        if !is_authenticated {
+            // Redis and Valkey would adopt the unknown flag.
+            gossip.iter_mut().for_each(|entry| entry.flags.remove(NodeFlags::PROVEN));
+        }
         // Another node may have taken the address of an outbound link.
         let identified = receiver.filter(|_| inbound);
         let mut extensions = Vec::new();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::{Cluster, Output};
+use super::{Cluster, Handshake, Output, Proof};
 use crate::NodeId;
 use crate::message::{Message, MessageType};
 use crate::node::{LinkId, NodeKey};
@@ -26,6 +26,8 @@ pub struct Link {
     pub supports_extensions: bool,
     /// The sender of the last full message, which may be an unknown node.
     pub sender_id: Option<NodeId>,
+    /// What the handshake or the last message has proved.
+    pub proof: Proof,
     pub queue: Arc<QueueState>,
 }
 
@@ -72,6 +74,7 @@ impl Cluster {
             local_ip,
             supports_extensions: false,
             sender_id: None,
+            proof: Proof::None,
             queue: Arc::default(),
         })
     }
@@ -82,9 +85,14 @@ impl Cluster {
         if let Some(observer) = self.observer_of(link) {
             return observer.on_connected(now, link);
         }
+        let needs_proof = self.handshake_for(link) == Handshake::Required;
         let Some(state) = self.links.get_mut(&link) else {
             return; // We closed the link in the meantime.
         };
+        if needs_proof && state.proof == Proof::None {
+            self.outputs.push(Output::Close { link });
+            return self.on_closed(now, link);
+        }
         state.connected = true;
         if let Some(key) = state.node {
             self.send_first_ping(key, link);
@@ -161,6 +169,7 @@ impl Cluster {
             local_ip: String::new(),
             supports_extensions: false,
             sender_id: None,
+            proof: Proof::None,
             queue: Arc::default(),
         });
         let node = self.node_mut(key);

@@ -18,6 +18,7 @@
 //! - A node that owns slots is flagged as a primary.
 
 mod admin;
+mod admission;
 mod authority;
 mod cron;
 mod election;
@@ -53,6 +54,7 @@ use std::sync::Arc;
 use rand::{SeedableRng, rngs::StdRng};
 
 pub use admin::{AdminError, SetSlot};
+pub use admission::{Admission, Applicant, Handshake, Proof};
 pub use authority::{Assignment, Authority};
 pub use cron::TICK;
 pub use election::ReplState;
@@ -85,6 +87,8 @@ pub enum Output {
     Close {
         link: LinkId,
     },
+    /// Call [`Cluster::meet`] for this node if its client port needs the password of this one.
+    CheckApplicant(Applicant),
     /// Send an encoded message. The bytes are shared, so a broadcast is encoded once. `is_bulk`
     /// marks published messages, which have lower priority than all others.
     Send {
@@ -211,7 +215,7 @@ struct Pacing {
     observers: u64,
     /// [`Node::orphan_since`] may be set for some node.
     tracks_orphans: bool,
-    /// The earliest time for the next warning about a node without consensus support.
+    /// The earliest time for the next warning about a refused node.
     next_refusal_warning: Millis,
 }
 
@@ -227,6 +231,7 @@ pub struct Cluster {
     next_key: u32,
     myself: NodeKey,
     authority: Authority,
+    admission: Admission,
     slots: SlotTable,
     transfers: SlotTransfers,
     current_epoch: u64,
@@ -287,6 +292,7 @@ impl Cluster {
             next_key: 0,
             myself: NodeKey(0),
             authority: Authority::Gossip,
+            admission: Admission::default(),
             slots: SlotTable {
                 owners: vec![None; SLOTS as usize],
                 unclaimed: SlotSet::new(),

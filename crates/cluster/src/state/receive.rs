@@ -25,14 +25,18 @@ impl Cluster {
             return observer.on_message(now, link, len, message);
         }
         self.count_received(message.body.kind(), len);
-        if !self.links.contains_key(&link) {
+        let Some(proof) = self.links.get(&link).map(|link| link.proof) else {
             return; // We closed the link while the message was in flight.
-        }
-        if self.should_drop(link, message) {
+        };
+        if self.should_drop(link, message) || !self.admit(link, message) {
             return;
         }
         match &message.header {
-            Some(header) => self.handle_full_message(link, header, &message.body),
+            Some(header) => {
+                self.handle_full_message(link, header, &message.body);
+                // Only now is the sender known if the message has completed its handshake.
+                self.record_proof(&header.sender, proof);
+            }
             None => self.handle_light_message(link, &message.body),
         }
     }

@@ -462,6 +462,14 @@ impl BusHost for Server {
         tokio::sync::watch::channel(Arc::new(AuthPolicy::new([b"secret", b""], true))).1
     }
 
+    fn is_protected_from(&self, _: std::net::SocketAddr) -> bool {
+        false
+    }
+
+    fn check_applicant(&self, _: tsubame_cluster::state::Applicant) {
+        unreachable!("the simulated nodes have no passwords");
+    }
+
     fn is_save_best_effort(&self) -> bool {
         self.setup.is_group
     }

@@ -8,9 +8,9 @@ use tsubame_client::Value;
 use tsubame_cluster::SlotSet;
 
 use super::plan::{Failover, Plan};
-use super::{consistency, migrate, shared_config, site, users};
+use super::{BUS_PROTECTION, consistency, migrate, shared_config, site, users};
 use crate::common::topology::{Cluster, Member, View};
-use crate::common::{Error, Node, POLL_INTERVAL, Result, Session, wait_for};
+use crate::common::{Error, Node, POLL_INTERVAL, Result, Session, unless_refused, wait_for};
 
 /// With this setting, a shard that gives away its last slot joins the shard of the new owner. A
 /// repeated `remove-node --shard` would then no longer find it.
@@ -158,16 +158,20 @@ async fn join(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
         }
     }
     for (member, node) in cluster.reachable().filter(|(member, _)| member.is_joining) {
-        let (ip, port) = (node.peer.ip().to_string(), node.peer.port().to_string());
         // Gossip would take several seconds to introduce the node to all others.
         let is_earlier = |other: &Member| !other.is_joining || other.id < member.id;
-        for (_, other) in cluster.reachable().filter(|(other, _)| is_earlier(other)) {
-            other.run("CLUSTER MEET", &[&ip, &port, &member.bus_port.to_string()]).await?;
+        let needs_proof = checks_passwords(node).await?;
+        for (earlier, other) in cluster.reachable().filter(|(other, _)| is_earlier(other)) {
+            meet(other, member).await?;
+            // The new node would refuse the MEET of a node that cannot prove the password.
+            if needs_proof && !checks_passwords(other).await? {
+                meet(node, earlier).await?;
+            }
         }
     }
     let goal = "the nodes to know each other (check that their bus ports are reachable, and that \
-                cluster-bus-secret and tls-cluster are the same on all of them; a node that was \
-                removed while it was down must be started with an empty directory)";
+                the password, cluster-bus-secret and tls-cluster are the same on all of them; a \
+                node that was removed while it was down must be started with an empty directory)";
     wait_for(goal, session.timeout, async || {
         for (_, node) in cluster.reachable() {
             let view = View::read(node).await?;
@@ -178,6 +182,16 @@ async fn join(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()> {
         Ok(true)
     })
     .await
+}
+
+async fn meet(node: &Node, other: &Member) -> Result<()> {
+    let peer = other.node()?.peer;
+    let [ip, port] = [peer.ip().to_string(), peer.port().to_string()];
+    node.run("CLUSTER MEET", &[&ip, &port, &other.bus_port.to_string()]).await
+}
+
+async fn checks_passwords(node: &Node) -> Result<bool> {
+    Ok(!matches!(node.cluster_info().await?.text(BUS_PROTECTION), "" | "none" | "secret"))
 }
 
 /// Removes the leaving nodes that are down. Their slots have an owner until then.
@@ -199,7 +213,13 @@ async fn move_slots(session: &Session, cluster: &Cluster, plan: &Plan) -> Result
         |member: &&Member| sources.clone().any(|it| it.slots.is_empty() && it.id == member.shard());
     let emptied = members.iter().filter(|member| member.is_up()).filter(is_emptied);
     for member in emptied.clone() {
-        member.node()?.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await?;
+        let disabled = member.node()?.run("CONFIG SET", &[REPLICA_MIGRATION, "no"]).await;
+        if unless_refused(disabled)?.is_none() {
+            session.report.warn(format!(
+                "{} refuses CONFIG SET, so it may become a replica after its last slot has moved",
+                member.address
+            ));
+        }
     }
     if !plan.moves.is_empty() {
         // A new node refuses requests at first, so clients must not be redirected to it yet.
@@ -220,11 +240,11 @@ async fn move_slots(session: &Session, cluster: &Cluster, plan: &Plan) -> Result
 /// run may have disabled it, so the node's own former value is unknown.
 async fn restore_replica_migration(cluster: &Cluster, member: &Member) -> Result<()> {
     let node = member.node()?;
-    if node.config(REPLICA_MIGRATION).await? != "no" {
+    if unless_refused(node.config(REPLICA_MIGRATION).await)?.is_none_or(|it| it != "no") {
         return Ok(());
     }
     for (_, owner) in cluster.reachable().filter(|(other, _)| !other.slots.is_empty()) {
-        if owner.config(REPLICA_MIGRATION).await? != "yes" {
+        if unless_refused(owner.config(REPLICA_MIGRATION).await)?.is_some_and(|it| it != "yes") {
             return Ok(());
         }
     }
@@ -312,8 +332,8 @@ async fn wait_for_replicas(session: &Session, cluster: &Cluster) -> Result<()> {
     for (member, node) in cluster.reachable() {
         if cluster.reachable_primary_of(member).is_some() {
             let goal = format!(
-                "the replica {} to synchronize (if the nodes require a password, check that \
-                 primaryauth is set on all of them)",
+                "the replica {} to synchronize (with a password and other servers than Tsubame, \
+                 check that primaryauth is set on all nodes)",
                 member.address
             );
             wait_for(&goal, session.timeout, async || is_synchronized(node).await).await?;

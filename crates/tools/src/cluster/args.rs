@@ -8,8 +8,8 @@ const DETAILS: &str = "\
 CLUSTER is the HOST:PORT of any node of a cluster or a replication group.
 NODE is a HOST:PORT, a node ID, or at least eight characters of one.
 
-Set the password in the environment variable REDISCLI_AUTH. If the nodes require a password, also
-set primaryauth on every node.
+Set the password in the environment variable REDISCLI_AUTH. If the cluster also has Redis or Valkey
+nodes, set primaryauth on every node.
 
 Every subcommand can be interrupted. Run the same command again to continue.";
 

@@ -36,6 +36,9 @@ use self::plan::Plan;
 use super::common::topology::{self, Cluster};
 use super::common::{Connector, Error, Interrupt, Report, Result, Session, block_on};
 
+/// The field of `CLUSTER INFO` that a Tsubame node with a password has.
+const BUS_PROTECTION: &str = "cluster_bus_protection";
+
 pub(super) fn run(args: Args) -> io::Result<()> {
     let Args { common, action } = args;
     let session = Session::new(&common)?;

@@ -6,7 +6,7 @@ use tsubame_base::CompactSort;
 
 use super::consistency::{self, NodeState};
 use super::plan::has_slots;
-use super::{electability, shared_config, site, zones};
+use super::{electability, shared_config, site, users, zones};
 use crate::common::protection::exposure;
 use crate::common::topology::{Cluster, Member, unassigned_slots};
 use crate::common::{FeedStats, Info, NOT_ANSWERING, Result};
@@ -78,6 +78,7 @@ pub(super) async fn find(cluster: &Cluster, states: &[NodeState<'_>]) -> Result<
         it.add(format!("the standby site lacks the shard of {address}"), remedy);
     }
     it.check_zones();
+    it.check_users().await;
     it.check_eviction_rules();
     it.check_eviction_policies().await;
     it.check_feeds().await;
@@ -316,7 +317,7 @@ impl Diagnosis<'_> {
                 "is not replicating",
                 self.pick(
                     "Check that its primary is running, that it reaches the client port of that \
-                     node, and that primaryauth is correct. Its log has the error",
+                     node, and that it has the password. Its log has the error",
                     "Check that its primary is running, and that it reaches the client port of \
                      that node. Its log has the error",
                 ),
@@ -401,6 +402,18 @@ impl Diagnosis<'_> {
         ];
         for (_, problem, remedy) in findings.into_iter().filter(|finding| finding.0) {
             self.add(format!("{} {problem}", member.address), remedy);
+        }
+    }
+
+    /// A failover or a redirection would lock a client out, or let a revoked one in.
+    async fn check_users(&mut self) {
+        // The versions of the shared configuration show which nodes are behind.
+        let is_shared = |(_, state): &NodeState<'_>| state.number("cluster_shared_users") == 1;
+        if self.is_group || self.states.iter().any(is_shared) {
+            return;
+        }
+        for cause in users::find_differences(self.cluster).await {
+            self.add(cause, "Give all nodes the same users with ACL SETUSER, or share the users");
         }
     }
 

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use tsubame_base::CompactSort;
 use tsubame_storage::stats::human_bytes;
 
+use super::consistency::NodeState;
 use super::problems::{self, Problem};
 use super::{consistency, migrate, placement, site, zones};
 use crate::common::topology::{Cluster, Member};
@@ -53,6 +54,7 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
                 .warn(format!("the shared configuration overrides {name} of {address}. {remedy}"));
         }
     }
+    describe_open_bus(&states).into_iter().for_each(|warning| report.warn(warning));
     // A loss is in the past, and the consumers have a gap, so it leaves the cluster healthy.
     let losses = Vec::from_iter(members.iter().flat_map(|member| describe_feed_losses(member)));
     losses.iter().for_each(|loss| report.say(&format!("Note: {loss}.")));
@@ -93,6 +95,24 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
         0 => Ok(()),
         count => Err(Error::Other(format!("the {unit} has {count} problem(s)"))),
     }
+}
+
+/// A migration or an upgrade passes through this state, so it leaves the cluster healthy.
+fn describe_open_bus(states: &[NodeState<'_>]) -> Option<String> {
+    let having = |values: &[&str]| {
+        let nodes = states.iter().filter(|it| values.contains(&it.1.text(super::BUS_PROTECTION)));
+        Vec::from_iter(nodes.map(|(member, _)| member.address.as_str())).join(", ")
+    };
+    if having(&["partial", "none"]).is_empty() {
+        return None;
+    }
+    let open = having(&["", "none"]);
+    let nodes = if open.is_empty() { "a node that is down or has another password" } else { &open };
+    Some(format!(
+        "the cluster bus is unprotected, because any host can join through {nodes}. It is protected \
+         once all nodes run this version of Tsubame with the same password, and with \
+         cluster-bus-auth-required yes"
+    ))
 }
 
 fn describe_feed_losses(member: &Member) -> impl Iterator<Item = String> {

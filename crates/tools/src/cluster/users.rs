@@ -1,4 +1,4 @@
-//! Gives a new node the ACL users of the cluster.
+//! Gives a new node the ACL users of the cluster, and finds those that differ between nodes.
 //!
 //! Nodes do not replicate their users, and a primary may have lost its own in a restart. The users
 //! of the cluster are therefore those of all primaries together.
@@ -12,6 +12,9 @@ use crate::common::{Node, Result, Session};
 
 /// Rules that grant nothing, and that only some servers and versions list.
 const IMPLIED_RULES: [&str; 3] = ["sanitize-payload", "skip-sanitize-payload", "alldbs"];
+
+/// Part of the error of `ACL SAVE` on a node without `aclfile`.
+const NO_ACL_FILE: &str = "not configured to use an ACL file";
 
 /// A role does not accept `reset`.
 const ROLE_RESET: [&str; 5] = ["-@all", "resetkeys", "resetchannels", "alldbs", "clearselectors"];
@@ -70,15 +73,38 @@ pub(super) async fn copy(session: &Session, wanted: &Users, target: &Node) -> Re
             format!("deleted the ACL {keyword} {extra} on {address}: the cluster lacks it");
         session.report.warn(warning);
     }
-    if !target.config("aclfile").await?.is_empty() {
-        target.run("ACL SAVE", &[]).await?;
-    } else if !missing.is_empty() {
+    // `CONFIG` may have been renamed, so the reply has to tell whether the node has a file.
+    let has_file = match target.run("ACL SAVE", &[]).await {
+        Err(error) if error.reply().is_some_and(|it| it.contains(NO_ACL_FILE)) => false,
+        Err(_) if target.config("aclfile").await.is_ok_and(|it| it.is_empty()) => false,
+        result => result.map(|()| true)?,
+    };
+    if !has_file && !missing.is_empty() {
         session.report.warn(format!(
             "{address} has no aclfile and loses the copied ACL users when it restarts. Add them to \
              its configuration file, or run CONFIG REWRITE"
         ));
     }
     Ok(())
+}
+
+/// Describes each node whose users differ from those of the first. Skips nodes that deny `ACL LIST`.
+pub(super) async fn find_differences(cluster: &Cluster) -> Vec<String> {
+    let (mut first, mut differences) = (None, Vec::new());
+    for (member, node) in cluster.reachable() {
+        let Ok(own) = list(node).await else { continue };
+        let (other, expected) = first.get_or_insert_with(|| (&member.address, own.clone()));
+        let differs = |name: &&(String, String)| {
+            own.get(*name).map(|it| rules(it)) != expected.get(*name).map(|it| rules(it))
+        };
+        let names = BTreeSet::from_iter(own.keys().chain(expected.keys()).filter(differs));
+        if !names.is_empty() {
+            let names = Vec::from_iter(names.iter().map(|(_, name)| name.as_str())).join(", ");
+            let address = &member.address;
+            differences.push(format!("the ACL users of {address} and {other} differ: {names}"));
+        }
+    }
+    differences
 }
 
 /// Each line of `ACL LIST` is `user NAME RULE...` or `role NAME RULE...`.

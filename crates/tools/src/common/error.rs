@@ -40,3 +40,16 @@ impl From<Error> for io::Error {
 }
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Returns `true` for an error reply that a retry would not change.
+pub(crate) fn is_refusal(reply: &str) -> bool {
+    reply.starts_with("ERR") || reply.starts_with("NOPERM")
+}
+
+/// Returns `None` if the server has refused the command.
+pub(crate) fn unless_refused<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.reply().is_some_and(is_refusal) => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -19,6 +19,6 @@ pub(super) use self::connection::{
     tls_settings,
 };
 pub(super) use self::deployment::Deployment;
-pub(super) use self::error::{Error, Result};
+pub(super) use self::error::{Error, Result, is_refusal, unless_refused};
 pub(super) use self::report::{Report, describe_slots};
 pub(super) use self::session::{Interrupt, POLL_INTERVAL, Session, block_on, wait_for};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Info, Node, Result};
+use super::{Info, Node, Result, unless_refused};
 
 const LIMITS: &str = "database-limits";
 const POLICY: &str = "maxmemory-policy";
@@ -55,11 +55,14 @@ async fn find_exposed_database<'a>(
         policies.insert(number, source.database_part(number, "maxmemory_policy"));
     }
     let rules = if shared.contains(&LIMITS) { source } else { target };
-    let node = if shared.contains(&POLICY) { source_node } else { target_node };
-    let default = node.config(POLICY).await?;
+    let (node, info) =
+        if shared.contains(&POLICY) { (source_node, source) } else { (target_node, target) };
+    // Without CONFIG, the policy of database 0 has to stand for the default one.
+    let default = unless_refused(node.config(POLICY).await)?;
+    let default = default.as_deref().unwrap_or(info.text("maxmemory_policy"));
     Ok(policies.into_iter().find(|&(number, policy)| {
         let theirs = match rules.database_part(number, "evict") {
-            "" | "default" => &default,
+            "" | "default" => default,
             _ => rules.database_part(number, "maxmemory_policy"),
         };
         exposure(theirs) > exposure(policy)
@@ -75,17 +78,18 @@ async fn find_missing_feed(source: Side<'_>, target: Side<'_>) -> Result<Option<
     if source.1.feeds().next().is_none() {
         return Ok(None);
     }
-    let wanted = match source.0.config(FEEDS).await {
-        // The source of an import may deny CONFIG. INFO still names the streams.
+    let definitions = async { Ok((source.0.config(FEEDS).await?, target.0.config(FEEDS).await?)) };
+    let definitions: Result<(String, String)> = definitions.await;
+    let (wanted, present) = match definitions {
+        // A node may deny CONFIG. INFO still names the streams.
         Err(error) if error.reply().is_some() => {
             let mut streams = source.1.feeds().map(|feed| feed.stream);
             let missing =
                 streams.find(|stream| target.1.feeds().all(|feed| feed.stream != *stream));
             return Ok(missing.map(str::to_owned));
         }
-        wanted => wanted?,
+        definitions => definitions?,
     };
-    let present = target.0.config(FEEDS).await?;
     let is_present = |feed: &str| present.split("; ").any(|it| selection(it) == selection(feed));
     Ok(wanted.split_terminator("; ").find(|feed| !is_present(feed)).map(str::to_owned))
 }

@@ -35,7 +35,9 @@ pub(super) use self::restore::Restore;
 use self::source::SourceSide;
 use self::transfer::Transfer;
 use crate::ServerCommands;
-use crate::common::{Deployment, Error, Interrupt, Result, Session, block_on};
+use crate::common::{
+    Deployment, Error, Interrupt, Result, Session, block_on, is_refusal, unless_refused,
+};
 
 type Key = bytes::Bytes;
 
@@ -82,17 +84,4 @@ async fn connect(session: &Session, args: &Args) -> Result<(SourceSide, Option<D
         None => None,
     };
     Ok((SourceSide::probe(source, target.as_ref()).await?, target))
-}
-
-/// Returns `true` for an error reply that a retry would not change.
-fn is_refusal(reply: &str) -> bool {
-    reply.starts_with("ERR") || reply.starts_with("NOPERM")
-}
-
-/// Returns `None` if the server has refused the command.
-fn unless_refused<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.reply().is_some_and(is_refusal) => Ok(None),
-        result => result.map(Some),
-    }
 }

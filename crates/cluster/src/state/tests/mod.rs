@@ -3,6 +3,7 @@
 //! Every run prints its seed. Set `CLUSTER_SIM_SEED` to repeat one. A few fixed seeds are used by
 //! default. `CLUSTER_SIM_RUNS` multiplies the number of runs and uses random seeds.
 
+mod admission;
 mod clocks;
 mod failover;
 mod failures;

@@ -1,0 +1,206 @@
+//! Decides which messages a node with a password believes.
+//!
+//! The bus reports what each message has proved. This module does not know the keys. The rules are
+//! in `docs/internals/bus-authentication.md`.
+
+use std::net::IpAddr;
+
+use super::{Cluster, Output};
+use crate::NodeId;
+use crate::message::{Header, HeartbeatKind, Message, MessageFlags, MessageType, NodeFlags};
+use crate::node::{Address, LinkId, Node, NodeKey};
+use crate::settings::{ClusterSettings, Millis};
+
+/// A refused node keeps reconnecting, so refusals are logged only this often.
+const WARNING_INTERVAL: Millis = 10_000;
+
+/// What this node demands of its peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Admission {
+    /// A password protects the bus. With `cluster-bus-secret`, the bus itself rejects strangers.
+    pub needs_password: bool,
+    /// Changes with the current keys, and with `needs_password`.
+    pub generation: u64,
+}
+
+/// The key with which a message was authenticated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Proof {
+    None,
+    /// That of a password which one of the two nodes has removed.
+    Retired,
+    /// One that both nodes had in this [`Admission::generation`] of the local node.
+    Current {
+        generation: u64,
+    },
+}
+
+/// Whether an outbound connection starts with the authentication handshake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Handshake {
+    /// The peer is Redis or Valkey, which would log it as garbage.
+    Skipped,
+    /// If it fails, the node connects again without it.
+    Optional,
+    Required,
+}
+
+/// An unknown node that has sent MEET, and cannot prove a password on the bus.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Applicant {
+    pub id: NodeId,
+    /// The source of its connection, with the ports that it has announced.
+    pub address: Address,
+}
+
+impl Cluster {
+    pub fn set_admission(&mut self, admission: Admission) {
+        if let Some(observer) = &mut self.observer {
+            observer.set_admission(admission);
+        }
+        if std::mem::replace(&mut self.admission, admission) == admission {
+            return;
+        }
+        if admission.needs_password {
+            // A handshake that has failed may succeed with the new keys.
+            let keys = self.nodes().filter(|(_, node)| !node.is_foreign).map(|(key, _)| key);
+            Vec::from_iter(keys).into_iter().for_each(|key| self.reopen_if_unauthenticated(key));
+        }
+    }
+
+    /// Records what the handshake of a link, or the message that follows this call, has proved.
+    pub fn set_proof(&mut self, link: LinkId, proof: Proof) {
+        if let Some(observer) = self.observer_of(link) {
+            observer.set_proof(link, proof);
+        } else if let Some(link) = self.links.get_mut(&link) {
+            link.proof = proof;
+        }
+    }
+
+    /// Returns how the connection of an [`Output::Connect`] starts.
+    pub fn handshake_for(&self, link: LinkId) -> Handshake {
+        let Some(state) = self.links.get(&link) else {
+            return self.observer.as_ref().map_or(Handshake::Optional, |it| it.handshake_for(link));
+        };
+        match state.node.map(|key| self.node(key)) {
+            Some(node) if self.must_prove(node) => Handshake::Required,
+            Some(node) if node.is_foreign && self.admission.needs_password => Handshake::Skipped,
+            _ => Handshake::Optional,
+        }
+    }
+
+    /// Returns `true` if an unauthenticated peer cannot be this node.
+    pub fn must_prove(&self, node: &Node) -> bool {
+        self.admission.needs_password && node.has_flag(NodeFlags::PROVEN)
+    }
+
+    /// Returns `true` if some member has never proved a password.
+    pub fn has_unproven_member(&self) -> bool {
+        let excluded = NodeFlags::MYSELF | NodeFlags::HANDSHAKE | NodeFlags::PROVEN;
+        self.nodes.values().any(|node| !node.has_flag(excluded))
+    }
+
+    /// Returns `true` if no member needs the retired keys of this node. Pings those that may.
+    pub fn confirm_keys(&mut self, now: Millis, generation: u64) -> bool {
+        self.now = now;
+        let is_behind = |node: &&Node| {
+            node.has_flag(NodeFlags::PROVEN)
+                && !node.has_flag(NodeFlags::FAIL)
+                && node.proof != Proof::Current { generation }
+        };
+        let behind = self.nodes.values().filter(is_behind);
+        let links = Vec::from_iter(behind.map(|node| node.link.filter(|_| node.ping_sent == 0)));
+        links.iter().flatten().for_each(|link| self.send_heartbeat(*link, HeartbeatKind::Ping));
+        links.is_empty()
+    }
+
+    /// Returns `true` if the message may be processed. Otherwise closes its link.
+    pub(super) fn admit(&mut self, link: LinkId, message: &Message) -> bool {
+        let Some(state) = self.links.get(&link) else { return false };
+        if !self.admission.needs_password || matches!(state.proof, Proof::Current { .. }) {
+            return true;
+        }
+        let id = message.header.as_ref().map(|header| header.sender).or(state.sender_id);
+        let problem = match id.and_then(|id| self.find_peer(&id)).map(|key| self.node(key)) {
+            Some(node) if state.proof == Proof::None && self.must_prove(node) => Some(format!(
+                "it claims to be node {node}, but has not proved the password. If that node was \
+                 downgraded, set cluster-bus-auth-required no"
+            )),
+            Some(_) => return true,
+            None if !state.inbound => return true,
+            // Any other message can come from a new member that gossip has yet to introduce.
+            None if message.body.kind() != Some(MessageType::Meet) => None,
+            None => match message.header.as_ref().and_then(|it| self.to_applicant(link, it)) {
+                Some(applicant) => {
+                    self.outputs.push(Output::CheckApplicant(applicant));
+                    None
+                }
+                None => Some(
+                    "it has not proved the password. To add it anyway, send CLUSTER MEET with its \
+                     address to this node"
+                        .to_owned(),
+                ),
+            },
+        };
+        if let Some(problem) = problem.filter(|_| self.now >= self.pacing.next_refusal_warning) {
+            self.pacing.next_refusal_warning = self.now + WARNING_INTERVAL;
+            tracing::warn!("Refusing a node at {}: {problem}", state.peer_ip);
+        }
+        self.close_link(link);
+        false
+    }
+
+    /// Records what an admitted message of the node `id` has proved.
+    pub(super) fn record_proof(&mut self, id: &NodeId, proof: Proof) {
+        let Some(key) = self.find_peer(id) else { return };
+        let needs_password = self.admission.needs_password;
+        let node = self.node_mut(key);
+        node.proof = proof;
+        // Each mode changes the flag in one direction, so two different links cannot toggle it.
+        let is_proven = proof != Proof::None;
+        if is_proven != needs_password || is_proven == node.has_flag(NodeFlags::PROVEN) {
+            return;
+        }
+        node.flags.set(NodeFlags::PROVEN, is_proven);
+        self.request_save(false);
+        if is_proven {
+            self.reopen_if_unauthenticated(key);
+        }
+    }
+
+    fn reopen_if_unauthenticated(&mut self, key: NodeKey) {
+        let Some(link) = self.node(key).link else { return };
+        if self.links.get(&link).is_some_and(|it| it.connected && it.proof == Proof::None) {
+            self.close_link(link);
+            self.connect(key);
+        }
+    }
+
+    /// Finds another member.
+    fn find_peer(&self, id: &NodeId) -> Option<NodeKey> {
+        let excluded = NodeFlags::MYSELF | NodeFlags::HANDSHAKE;
+        self.find(id).filter(|key| !self.node(*key).has_flag(excluded))
+    }
+
+    /// Returns the sender of a MEET if it may be checked with `AUTH`. That reveals the password, so
+    /// its host must be this one, or that of a member.
+    fn to_applicant(&self, link: LinkId, header: &Header) -> Option<Applicant> {
+        let link = self.links.get(&link)?;
+        let ClusterSettings { tls_cluster, tls_replication, .. } = *self.settings;
+        let address = Address::from_wire(link.peer_ip.clone(), header.ports, tls_cluster);
+        let is_local = link.peer_ip == link.local_ip
+            || link.peer_ip.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let mut neighbors = self.nodes.values().filter(|node| {
+            let is_there =
+                node.address.ip == link.peer_ip || is_local && node.has_flag(NodeFlags::MYSELF);
+            is_there && !node.has_flag(NodeFlags::HANDSHAKE) && !node.is_failing()
+        });
+        let is_trusted_host = neighbors.clone().next().is_some();
+        // The client port of a member would pass the check.
+        let port = address.data_port(tls_replication);
+        let is_borrowed = neighbors.any(|node| node.address.data_port(tls_replication) == port);
+        let has_keys = header.message_flags.intersects(MessageFlags::PASSWORD_KEYS);
+        (is_trusted_host && !is_borrowed && !has_keys)
+            .then_some(Applicant { id: header.sender, address })
+    }
+}

@@ -1,0 +1,397 @@
+//! A password protects the cluster bus, and lets the members call each other.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Command;
+
+use tsubame_cluster::bus::{AuthPolicy, PasswordKey};
+use tsubame_cluster::state::Admission;
+
+use crate::admin::http::{REMOTE_ADDRESS, in_network_namespace};
+use crate::support::commands::call;
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, program, redis, valkey, wait_until};
+use crate::tools::cluster::{address, addresses};
+
+const PASSWORD: &str = "--requirepass secret";
+const WITH_PRIMARYAUTH: &str = "--requirepass secret --masterauth secret";
+const REFUSAL: &str = "Refusing";
+
+fn options(extra: &str) -> Vec<&str> {
+    let common = "--cluster-enabled yes --cluster-node-timeout 15000 --repl-diskless-sync-delay 0";
+    common.split(' ').chain(extra.split_whitespace()).collect()
+}
+
+fn start(extra: &str) -> Server {
+    Server::start(&options(extra))
+}
+
+fn start_redis(extra: &str) -> Server {
+    Server::start_binary(&redis(), &options(extra))
+}
+
+/// Tries each login that these tests use.
+fn admin(node: &Server) -> Client {
+    let mut client = node.client();
+    let logins = ["AUTH secret", "AUTH next", "AUTH other", "AUTH admin secret"];
+    _ = logins.iter().any(|login| call(&mut client, login) == "+OK");
+    client
+}
+
+fn text(node: &Server, line: &str) -> String {
+    match admin(node).call(&Vec::from_iter(line.split(' '))) {
+        Reply::Bulk(bytes) | Reply::Verbatim(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        other => other.to_string(),
+    }
+}
+
+#[track_caller]
+fn ok(node: &Server, line: &str) {
+    assert_eq!(text(node, line), "+OK", "{line}");
+}
+
+#[track_caller]
+fn wait_for(node: &Server, line: &str, part: &str) {
+    wait_until(&format!("{line} has {part}"), || text(node, line).contains(part));
+}
+
+fn wait_for_protection(nodes: &[Server], level: &str) {
+    let field = format!("cluster_bus_protection:{level}");
+    nodes.iter().for_each(|node| wait_for(node, "CLUSTER INFO", &field));
+}
+
+/// Returns whether the program has succeeded, and its output.
+fn run(program: PathBuf, line: &str) -> (bool, String) {
+    let mut command = Command::new("timeout");
+    command.arg(TEST_TIMEOUT.as_secs().to_string()).arg(program).args(line.split(' '));
+    let output = command.env("REDISCLI_AUTH", "secret").output().expect("the program runs");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    (output.status.success(), text)
+}
+
+#[track_caller]
+fn tool(line: &str) -> String {
+    let (is_ok, output) = run(Server::binary(), &format!("cluster {line}"));
+    assert!(is_ok, "{line}: {output}");
+    output
+}
+
+#[track_caller]
+fn redis_cli(line: &str) {
+    let (is_ok, output) = run(program("redis-cli"), &format!("--cluster {line} --cluster-yes"));
+    assert!(is_ok, "{line}: {output}");
+}
+
+fn form<const N: usize>(extra: &str) -> [Server; N] {
+    let nodes = [(); N].map(|()| start(extra));
+    tool(&format!("create --replicas 0 {}", addresses(&nodes)));
+    nodes
+}
+
+fn meet(from: &Server, to: &Server) {
+    ok(from, &format!("CLUSTER MEET 127.0.0.1 {}", to.port));
+}
+
+fn knows(node: &Server, other: &Server) -> bool {
+    text(node, "CLUSTER NODES").contains(&text(other, "CLUSTER MYID"))
+}
+
+#[track_caller]
+fn assert_refused(stranger: &Server, member: &Server) {
+    let start = member.log().len();
+    meet(stranger, member);
+    wait_until("the node is refused", || member.log()[start..].contains(REFUSAL));
+    assert!(!knows(member, stranger) && !knows(stranger, member));
+}
+
+/// Waits until a message travels in both directions between the first node and each other one.
+fn wait_for_messages(nodes: &[Server]) {
+    for (from, to) in nodes[1..].iter().flat_map(|it| [(&nodes[0], it), (it, &nodes[0])]) {
+        let (mut publisher, mut subscriber) = (admin(from), admin(to));
+        call(&mut subscriber, "SUBSCRIBE news");
+        wait_until("a message arrives", || {
+            call(&mut publisher, "PUBLISH news hello");
+            subscriber.has_reply()
+        });
+    }
+}
+
+#[test]
+fn node_without_the_password_learns_nothing_and_takes_no_slots() {
+    for extra in ["", "--requirepass other"] {
+        let (members, stranger) = (form::<2>(PASSWORD), start(extra));
+        ok(&members[0], "SET b kept");
+        ok(&stranger, "CLUSTER SET-CONFIG-EPOCH 10");
+        ok(&stranger, "CLUSTER ADDSLOTSRANGE 1 16383");
+        assert_refused(&stranger, &members[0]);
+        assert!(text(&stranger, "CLUSTER INFO").contains("cluster_stats_messages_received:0"));
+        assert_eq!(text(&members[0], "GET b"), "kept");
+        wait_for_protection(&members, "password");
+        assert!(!tool(&format!("status {}", address(&members[0]))).contains("unprotected"));
+    }
+}
+
+#[test]
+fn password_of_an_administrator_counts_if_the_default_user_is_off() {
+    let users = "--user default off --user admin on >secret +@all --user app on >other +@read";
+    let nodes = [start(users), start(users)];
+    assert_refused(&start("--requirepass other"), &nodes[0]);
+    meet(&nodes[1], &nodes[0]);
+    wait_until("the node joins", || knows(&nodes[0], &nodes[1]));
+    wait_for_protection(&nodes, "password");
+}
+
+#[test]
+fn member_can_introduce_a_node_without_the_password() {
+    let ([member], guest) = (form(PASSWORD), start(""));
+    meet(&member, &guest);
+    wait_until("the node joins", || knows(&member, &guest) && knows(&guest, &member));
+    let (_, status) = run(Server::binary(), &format!("cluster status {}", address(&member)));
+    assert!(status.contains("the cluster bus is unprotected"), "{status}");
+}
+
+#[test]
+fn id_of_a_member_is_not_enough_for_gossip_or_consensus() {
+    let [mut first, mut second] = form(PASSWORD);
+    wait_for(&first, "CLUSTER INFO", "cluster_bus_protection:password");
+    let ids = [&second, &first].map(|node| text(node, "CLUSTER MYID")).concat();
+    second.kill();
+    first.restart(&options(PASSWORD));
+    second.start_again(&options(""));
+    wait_until("the node is refused", || first.log().contains("claims to be node"));
+    assert!(text(&second, "CLUSTER INFO").contains("cluster_stats_messages_received:0"));
+
+    // A member would get an error for this version of the messages.
+    let mut socket = TcpStream::connect(("127.0.0.1", first.port + 10_000)).expect("a listener");
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("an open socket");
+    socket
+        .write_all(&[b"TSrp\0\0\0\x50", ids.as_bytes(), b"\0\0\0\x01\x63"].concat())
+        .expect("sent");
+    assert_eq!(socket.read(&mut [0]).unwrap_or(0), 0);
+
+    // The steps of a downgrade.
+    ok(&first, "CONFIG SET cluster-bus-auth-required no");
+    let nodes = [first, second];
+    wait_for_messages(&nodes);
+    ok(&nodes[0], "CONFIG SET cluster-bus-auth-required yes");
+    wait_for_protection(&nodes[..1], "partial");
+    wait_for_messages(&nodes);
+}
+
+#[test]
+fn password_is_added_replaced_and_removed_one_node_at_a_time() {
+    let nodes = form::<3>("");
+    for password in ["secret", "next", ""] {
+        let start = nodes[0].log().len();
+        for node in &nodes {
+            ok(node, &format!("CONFIG SET requirepass {password}"));
+            wait_for_messages(&nodes);
+        }
+        if password != "secret" {
+            let has_ended = || nodes[0].log()[start..].contains("no longer accepts the removed");
+            wait_until("the rotation ends", has_ended);
+        }
+        if password == "next" {
+            assert_refused(&self::start(PASSWORD), &nodes[0]);
+        }
+        if !password.is_empty() {
+            wait_for_protection(&nodes, "password");
+        }
+        wait_for_messages(&nodes);
+    }
+}
+
+#[test]
+fn nodes_can_restart_between_the_steps_of_a_rotation() {
+    let mut nodes = form::<2>(PASSWORD);
+    nodes.iter().for_each(|node| ok(node, "ACL SETUSER default >next"));
+    let (is_healthy, _) = run(Server::binary(), &format!("cluster status {}", address(&nodes[0])));
+    assert!(is_healthy);
+    for at in 0..2 {
+        nodes[at].restart(&options("--requirepass next"));
+        wait_for_messages(&nodes);
+    }
+    wait_for_protection(&nodes, "password");
+}
+
+#[test]
+fn members_need_neither_the_permissions_of_primaryuser_nor_config() {
+    let settings = "--user repl on >weak +psync +replconf +ping --primaryuser repl \
+                    --primaryauth weak --rename-command CONFIG ops-config";
+    for password in [PASSWORD, ""] {
+        let settings = format!("{settings} {password}");
+        let (nodes, new) = (form::<2>(&settings), [start(&settings), start(&settings)]);
+        let seed = address(&nodes[0]);
+        ok(&nodes[0], "FT.CREATE index SCHEMA tag TAG");
+        ok(&nodes[1], "TS.CREATE {a}series LABELS l 1");
+        assert_eq!(text(&nodes[1], "HSET {a}hash tag x"), ":1");
+        let check = || {
+            wait_for(&nodes[0], "FT.SEARCH index @tag:{x} NOCONTENT", "{a}hash");
+            wait_for(&nodes[0], "TS.MGET FILTER l=1", "{a}series");
+        };
+        tool(&format!("add-node {seed} {}", addresses(&new)));
+        check();
+        tool(&format!("remove-node {seed} {} --shard", address(&nodes[1])));
+        check();
+    }
+}
+
+#[test]
+fn members_deliver_feeds_and_request_slots_without_primaryauth() {
+    let [first, second] = &form(PASSWORD);
+    for node in [first, second] {
+        let reply = admin(node).call(&["CONFIG", "SET", "change-feed", "{b}feed"]);
+        assert_eq!(reply.to_string(), "+OK");
+    }
+    ok(second, "SET {a}key value");
+    wait_for(first, "XRANGE {b}feed - +", "{a}key");
+    let slot = text(second, "CLUSTER KEYSLOT a").replace(':', "");
+    assert!(!text(first, &format!("CLUSTER MIGRATION IMPORT {slot} {slot}")).starts_with('-'));
+    wait_for(first, "GET {a}key", "value");
+}
+
+#[test]
+fn login_of_a_member_allows_no_administration() {
+    let [node] = &form(PASSWORD);
+    let (id, rules) = (text(node, "CLUSTER MYID"), text(node, "ACL LIST"));
+    let hash = &rules.split('#').nth(1).expect("a password")[..64];
+    let log_in = |client: &mut Client, keys: &[PasswordKey]| {
+        let mut auth = |text: &str| client.call(&["AUTH", "cluster member", text]).to_string();
+        let message = format!("caller {id} {id} 7 {}", &auth("?")[1..]);
+        let policy =
+            AuthPolicy::default().with_passwords(keys.iter(), [].iter(), Admission::default());
+        auth(&format!("{id} 7 {}", hex::encode(policy.prove(message.as_bytes()))))
+    };
+    let client = &mut node.client();
+    assert!(log_in(client, &[]).starts_with("-WRONGPASS"));
+    assert!(log_in(client, &[PasswordKey::derive("other")]).starts_with("-WRONGPASS"));
+    assert!(log_in(client, &[PasswordKey::derive(hash)]).starts_with('+'));
+    assert_eq!(call(client, "PING"), "+PONG");
+    for line in [
+        "SET key value",
+        "FLUSHALL",
+        "CONFIG GET dir",
+        "ACL SETUSER evil on",
+        "CLUSTER MEET 127.0.0.1 1",
+        "FT.CONFIG SET TIMEOUT 1",
+        "FT.DROPINDEX index",
+        "SHUTDOWN",
+    ] {
+        assert!(call(client, line).starts_with("-NOPERM"), "{line}");
+    }
+}
+
+#[test]
+fn status_reports_users_that_differ() {
+    let nodes = form::<2>(PASSWORD);
+    let status = format!("status {}", address(&nodes[0]));
+    for rules in ["on >one", "+get"] {
+        ok(&nodes[1], &format!("ACL SETUSER app {rules}"));
+        let (is_healthy, output) = run(Server::binary(), &format!("cluster {status}"));
+        assert!(!is_healthy && output.contains("differ: app"), "{output}");
+        ok(&nodes[0], &format!("ACL SETUSER app {rules}"));
+        tool(&status);
+    }
+}
+
+#[test]
+#[ignore = "needs unshare, ip and network namespaces"]
+fn protected_mode_covers_the_bus_in_a_namespace() {
+    if !in_network_namespace() {
+        return;
+    }
+    let remote = |extra| start(&format!("--bind 127.0.0.1 {REMOTE_ADDRESS} {extra}"));
+    for (extra, joins) in [("", false), ("--protected-mode no", true), (PASSWORD, true)] {
+        let [first, second] = &[remote(extra), remote(extra)];
+        ok(first, &format!("CLUSTER MEET {REMOTE_ADDRESS} {}", second.port));
+        wait_until("the outcome", || match joins {
+            true => knows(second, first),
+            false => second.log().contains("protected mode accepts only nodes on this host"),
+        });
+        assert_eq!(knows(second, first), joins);
+    }
+}
+
+#[test]
+#[ignore = "needs redis-cli and redis-server-8.8"]
+fn redis_cli_adds_any_node_that_has_the_password() {
+    let nodes = [start(PASSWORD), start(PASSWORD), start(PASSWORD)];
+    redis_cli(&format!("create {}", addresses(&nodes)));
+    wait_for_protection(&nodes, "password");
+    for (new, level) in [(start(PASSWORD), "password"), (start_redis(PASSWORD), "partial")] {
+        wait_until("the nodes agree", || {
+            run(program("redis-cli"), &format!("--cluster check {}", address(&nodes[0]))).0
+        });
+        redis_cli(&format!("add-node {} {}", address(&new), address(&nodes[0])));
+        wait_until("all know the node", || nodes.iter().all(|node| knows(node, &new)));
+        wait_for_protection(&nodes, level);
+        let id = text(&new, "CLUSTER MYID");
+        redis_cli(&format!("del-node {} {id}", address(&nodes[0])));
+    }
+    wait_for_protection(&nodes, "password");
+}
+
+#[test]
+#[ignore = "needs redis-server-8.8"]
+fn redis_without_the_password_is_refused() {
+    for extra in ["", "--requirepass other", "--cluster-announce-port PORT"] {
+        let (member, bystander) = (start(PASSWORD), start(PASSWORD));
+        let stranger = start_redis(&extra.replace("PORT", &bystander.port.to_string()));
+        assert_refused(&stranger, &member);
+    }
+}
+
+#[test]
+#[ignore = "needs redis-cli and redis-server-8.8"]
+fn cluster_migrates_from_redis_and_is_then_protected() {
+    let old = [(); 3].map(|()| start_redis(WITH_PRIMARYAUTH));
+    let new = [(); 3].map(|()| start(WITH_PRIMARYAUTH));
+    redis_cli(&format!("create {}", addresses(&old)));
+    wait_for(&old[0], "SET b kept", "+OK");
+    let ids = old.each_ref().map(|node| text(node, "CLUSTER MYID"));
+    let (first, seed) = (address(&new[0]), address(&old[0]));
+    redis_cli(&format!("add-node {first} {seed} --cluster-slave --cluster-master-id {}", ids[0]));
+    wait_until("all know the node", || {
+        old.iter().all(|it| knows(it, &new[0]) && knows(&new[0], it))
+    });
+    tool(&format!("add-node {seed} {} --shards 0", addresses(&new[1..])));
+    assert!(tool(&format!("status {seed}")).contains("the cluster bus is unprotected"));
+    for node in &new {
+        promote(node);
+    }
+    tool(&format!("remove-node {first} {}", addresses(&old)));
+    wait_for_protection(&new, "password");
+    assert_eq!(text(&new[0], "GET b"), "kept");
+}
+
+/// `TSUBAME_PREVIOUS_SERVER` names a build from before password keys. Valkey has the same bus.
+#[test]
+#[ignore = "needs valkey-server"]
+fn rolling_upgrade_keeps_the_cluster_together_and_then_protects_it() {
+    let previous = std::env::var_os("TSUBAME_PREVIOUS_SERVER").map_or_else(valkey, PathBuf::from);
+    let options = options(WITH_PRIMARYAUTH);
+    let mut nodes = [(); 6].map(|()| Server::start_binary(&previous, &options));
+    tool(&format!("create {}", addresses(&nodes)));
+    ok(&nodes[0], "SET b kept");
+    for at in [3, 4, 5, 0, 1, 2] {
+        nodes[at].kill();
+        nodes[at].start_again_as(Server::binary(), &options);
+        wait_for(&nodes[at], "INFO replication", "master_link_status:up");
+        wait_for_messages(&nodes);
+        if at >= 3 {
+            wait_for_protection(&nodes[at..=at], "partial");
+            promote(&nodes[at]);
+            wait_for(&nodes[at - 3], "INFO replication", "master_link_status:up");
+        }
+    }
+    wait_for_protection(&nodes, "password");
+    assert_eq!(text(&nodes[3], "GET b"), "kept");
+    assert_refused(&start(""), &nodes[0]);
+}
+
+fn promote(replica: &Server) {
+    wait_for(replica, "INFO replication", "master_link_status:up");
+    ok(replica, "CONFIG SET cluster-manual-failover-timeout 60000");
+    ok(replica, "CLUSTER FAILOVER");
+    wait_for(replica, "CLUSTER NODES", "myself,master");
+}
