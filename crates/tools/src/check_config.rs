@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::net::TcpStream;
+use tsubame_cluster::bus::fingerprint;
 use tsubame_config::{Config, MaxmemoryPolicy, parse_memory};
 use tsubame_transport::peer::{PeerConnection, PeerError};
 
@@ -134,7 +135,8 @@ impl Upgrade<'_> {
         let cluster = node.info("cluster_info").await?;
         let is_shared =
             cluster.text("cluster_shared_settings").split(',').any(|it| it == "maxmemory");
-        let names = ["masterauth", "cluster-bus-*", "dbfilename", "append*"];
+        let names =
+            [&BUS_SECRETS[..], &["masterauth", "cluster-bus-*", "dbfilename", "append*"]].concat();
         let settings = Settings(node.call("CONFIG GET", &names).await?);
         let problems = [
             self.check_primaryauth(&settings, &cluster),
@@ -185,9 +187,11 @@ impl Upgrade<'_> {
 
     /// A restarted node must be able to connect to the nodes that have not restarted yet.
     fn check_bus_secret(&self, settings: &Settings) -> Option<String> {
-        let old = ["cluster-bus-secret", "cluster-bus-previous-secret"].map(|it| settings.get(it));
+        let old = BUS_SECRETS.map(|it| settings.get(it));
         let new = [&self.config.cluster_bus_secret, &self.config.cluster_bus_previous_secret];
-        let has_common = new.iter().any(|it| !it.is_empty() && old.contains(&it.string().as_str()));
+        // Earlier versions show the secret itself.
+        let forms = new.iter().flat_map(|it| [fingerprint(&it.get()), it.string()]);
+        let has_common = forms.filter(|it| !it.is_empty()).any(|it| old.contains(&it.as_str()));
         let problem = match (old != ["", ""], new.iter().any(|it| !it.is_empty())) {
             (true, true) if !has_common => {
                 "has another cluster-bus-secret. Keep that one as cluster-bus-previous-secret until \
@@ -311,6 +315,8 @@ impl Upgrade<'_> {
         ))
     }
 }
+
+const BUS_SECRETS: [&str; 2] = ["cluster-bus-secret", "cluster-bus-previous-secret"];
 
 /// A reply to `CONFIG GET`.
 struct Settings(HashMap<String, String>);

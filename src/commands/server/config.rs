@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tsubame_base::protocol::Args;
+use tsubame_cluster::bus::fingerprint;
 use tsubame_config::{
     Choice, Config, ProtectedAction, RdbFormat, SetContext, SetError, shareable_name,
 };
@@ -16,6 +17,13 @@ use crate::node::cluster::apply_cluster_settings;
 use crate::node::shared_config::settings;
 use crate::persistence::format::find_problem;
 use crate::server::RejectReason;
+
+/// The secrets that no tool for Redis reads. `CONFIG GET` shows only their fingerprints.
+const OWN_SECRETS: [&str; 3] =
+    ["cluster-bus-secret", "cluster-bus-previous-secret", "sentinel-password"];
+
+/// These directives are kept out of logs, but are no secrets.
+const USER_NAMES: [&str; 2] = ["masteruser", "primaryuser"];
 
 static CONFIG: CommandSpec = CommandSpec {
     name: "config",
@@ -103,13 +111,25 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&CONFIG];
 
 fn config_get(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let patterns: Vec<&[u8]> = args.from(2).iter().collect();
-    let found = cx.server.config.get(&patterns);
+    let mut found = cx.server.config.get(&patterns);
+    // Dashboards and exporters ask for `*`, and store the reply.
+    let is_named = |name: &[u8]| patterns.iter().any(|it| it.eq_ignore_ascii_case(name));
+    found.retain(|(name, _)| {
+        !Config::is_sensitive(name) || is_one_of(name, &USER_NAMES) || is_named(name)
+    });
     cx.reply.map(found.len());
     for (name, value) in found {
         cx.reply.bulk(&name);
-        cx.reply.bulk(&value);
+        match is_one_of(&name, &OWN_SECRETS) {
+            true => cx.reply.bulk(fingerprint(&value).as_bytes()),
+            false => cx.reply.bulk(&value),
+        }
     }
     Ok(())
+}
+
+fn is_one_of(name: &[u8], names: &[&str]) -> bool {
+    names.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes()))
 }
 
 fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {

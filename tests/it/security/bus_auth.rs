@@ -227,3 +227,16 @@ fn secrets_stay_out_of_logs_and_monitor() {
     shown += &Server::startup_error(&["--cluster-bus-secret", OLD, "extra"]);
     assert!(!shown.contains(OLD) && !shown.contains(NEW), "{shown}");
 }
+
+#[test]
+fn config_get_shows_a_password_only_by_name_and_never_a_secret_of_the_bus() {
+    let node = start_node(&["--cluster-bus-secret", OLD, "--sentinel-password", OLD]);
+    config_set(&node, &format!("cluster-bus-previous-secret {OLD} masterauth {NEW} masteruser me"));
+    let all = call_node(&node, "CONFIG GET * master* cluster-bus-*");
+    assert!(!all.contains(OLD) && !all.contains(NEW) && all.contains("\"me\""), "{all}");
+    assert!(call_node(&node, "CONFIG GET * MasterAuth").contains(NEW));
+    for name in ["cluster-bus-secret", "CLUSTER-BUS-PREVIOUS-SECRET", "sentinel-password"] {
+        let reply = call_node(&node, &format!("CONFIG GET {name}"));
+        assert!(reply.contains("(hidden:") && !reply.contains(OLD), "{reply}");
+    }
+}

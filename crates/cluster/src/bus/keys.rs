@@ -119,6 +119,13 @@ impl AuthPolicy {
     }
 }
 
+/// Returns a text that identifies a secret, and from which no key follows. It is empty for no secret.
+pub fn fingerprint(secret: &[u8]) -> String {
+    let tag = AuthPolicy::new([secret, b""], false).prove(b"fingerprint");
+    tag.first_chunk()
+        .map_or_else(String::new, |it| format!("(hidden:{:016x})", u64::from_be_bytes(*it)))
+}
+
 fn has_valid_tag(keys: &[hmac::Key], input: &[u8], tags: &[u8]) -> bool {
     // `hmac::verify` compares in constant time.
     let is_valid = |tag| keys.iter().any(|key| hmac::verify(key, input, tag).is_ok());

@@ -26,7 +26,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 pub use channel::PolicyWatch;
-pub use keys::{AuthPolicy, PASSWORDS_MAX, PasswordKey, RETIRED_PASSWORDS_MAX};
+pub use keys::{AuthPolicy, PASSWORDS_MAX, PasswordKey, RETIRED_PASSWORDS_MAX, fingerprint};
 pub use link::probe_port;
 pub use listen::bind;
 pub use rpc::RpcStream;
