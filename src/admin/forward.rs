@@ -18,6 +18,7 @@ use tsubame_transport::stream::Stream;
 
 use super::auth::{Credentials, Login};
 use super::service::Peer;
+use crate::node::bus_auth;
 use crate::server::Server;
 
 /// Maximum number of forwarded requests at a time. It is half of the limit on all requests, so
@@ -44,6 +45,8 @@ pub(super) enum ForwardError {
     WouldBeLocal,
     #[error("not forwarded: the password arrived over TLS, and the node has no TLS port")]
     WouldBeClearText,
+    #[error("not forwarded: the node has not proved the password of the cluster")]
+    Unproven,
 }
 
 impl From<ForwardError> for (StatusCode, String) {
@@ -64,9 +67,10 @@ pub(super) fn find_node(server: &Server, id: &str) -> Result<Option<Address>, Fo
     let id = NodeId::parse(id.as_bytes()).ok_or(ForwardError::UnknownNode)?;
     let node = handle.with_deferred_save(|cluster, _| {
         let node = cluster.node(cluster.find(&id)?);
-        Some((node.flags, node.address.clone()))
+        let is_partial = bus_auth::protection(server, cluster) == Some("partial");
+        Some((node.flags, node.address.clone(), is_partial && !cluster.must_prove(node)))
     });
-    let (flags, address) = node.ok_or(ForwardError::UnknownNode)?;
+    let (flags, address, is_unproven) = node.ok_or(ForwardError::UnknownNode)?;
     let unreachable = |reason| Err(io::Error::other(reason).into());
     if flags.intersects(NodeFlags::MYSELF) {
         Ok(None)
@@ -78,6 +82,9 @@ pub(super) fn find_node(server: &Server, id: &str) -> Result<Option<Address>, Fo
         unreachable("it does not respond on the cluster bus")
     } else if flags.intersects(NodeFlags::NOADDR) || address.ip.is_empty() {
         unreachable("its address is unknown")
+    } else if is_unproven {
+        // Any host can join through a Redis node, and would receive the password of the caller.
+        Err(ForwardError::Unproven)
     } else {
         Ok(Some(address))
     }

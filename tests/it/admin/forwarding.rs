@@ -93,6 +93,15 @@ fn the_other_node_applies_its_own_acl_rules() {
 }
 
 #[test]
+fn password_goes_only_to_a_node_that_has_proved_the_password_of_the_cluster() {
+    let (pair, ping) = (Pair::start(&[]), json!([["PING"]]));
+    assert_eq!(call_node(&pair.entry.server, "CONFIG SET requirepass secret"), "+OK");
+    assert_fails(&pair.forward(":secret", &ping), 403, "has not proved the password");
+    assert_eq!(call_node(&pair.other, "CONFIG SET requirepass secret"), "+OK");
+    wait_until("the batch runs", || pair.forward(":secret", &ping).status == 200);
+}
+
+#[test]
 fn only_members_of_the_cluster_are_contacted() {
     let pair = Pair::start(&[]);
     let ping = json!([["PING"]]);
