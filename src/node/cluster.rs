@@ -27,6 +27,7 @@ use crate::replication::request_role;
 use crate::server::command::Stop;
 use crate::server::replication::LinkState;
 use crate::server::{PauseKind, PausePurpose, Server, Watchdog};
+use crate::session::ClientFlags;
 
 /// An error that prevents a cluster node from starting.
 #[derive(Debug, thiserror::Error)]
@@ -293,6 +294,12 @@ impl BusHost for Host {
 
     fn deliver_published(&self, sharded: bool, channel: &[u8], message: &[u8]) {
         self.server.publish(sharded, channel, message);
+    }
+
+    fn disconnect_subscribers(&self) {
+        let clients = self.server.clients.list();
+        let subscribers = clients.iter().filter(|it| it.flags().intersects(ClientFlags::PUBSUB));
+        subscribers.for_each(|client| self.server.kill_client(client));
     }
 
     fn resume_publishers(&self) {

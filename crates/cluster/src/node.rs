@@ -69,6 +69,15 @@ impl WaitMode {
     }
 }
 
+/// Whether a node knows that published messages for it were dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LossNotice {
+    /// It has missed nothing, or has answered the ping that told it.
+    Settled,
+    Due,
+    Sent,
+}
+
 /// A node of the cluster, as seen by this node. Times are monotonic.
 #[derive(Debug, Clone)]
 pub struct Node {
@@ -120,6 +129,7 @@ pub struct Node {
     pub inbound: Option<LinkId>,
     /// The log has reported that published messages for the node are dropped.
     pub is_dropping_publishes: bool,
+    pub loss_notice: LossNotice,
     /// The last message of the node showed that it is not a Tsubame server with RPC support.
     pub is_foreign: bool,
     /// What its last message has proved.
@@ -175,6 +185,7 @@ impl Node {
             link: None,
             inbound: None,
             is_dropping_publishes: false,
+            loss_notice: LossNotice::Settled,
             is_foreign: false,
             proof: Proof::None,
             wait_mode: WaitMode::Unknown,

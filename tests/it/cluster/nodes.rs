@@ -1,7 +1,7 @@
 //! Tests of cluster nodes as real processes: discovery, convergence, redirection and malformed bus
 //! input. One test includes a Valkey node.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -168,7 +168,7 @@ fn dropped_messages(server: &Server) -> usize {
 
 /// A publisher that waited for the node timeout would time out.
 #[test]
-fn frozen_node_does_not_delay_publishers() {
+fn frozen_node_does_not_delay_publishers_and_disconnects_its_subscribers() {
     let ([first, second], mut subscriber) = start_publishing_pair();
     let (client, message) = (&mut first.client(), "x".repeat(1 << 20));
     let limit =
@@ -183,10 +183,15 @@ fn frozen_node_does_not_delay_publishers() {
     let dropped = dropped_messages(&first);
     // The limit of the queue falls from 256 MB to 32 MB after a second.
     assert!((10..250).contains(&dropped), "{dropped}");
-    for _ in dropped..280 {
-        subscriber.read().expect("a queued message");
-    }
-    client.call(&["PUBLISH", "news", "again"]);
+    let error = std::iter::repeat_with(|| subscriber.read()).find_map(Result::err);
+    let kind = error.expect("the messages end").kind();
+    assert!(matches!(kind, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{kind}");
+    let mut subscriber = second.client();
+    subscriber.call(&["SUBSCRIBE", "later"]);
+    wait_until("messages arrive again", || {
+        client.call(&["PUBLISH", "later", "again"]);
+        subscriber.has_reply()
+    });
     assert!(subscriber.read().expect("a message").to_string().ends_with("\"again\"]"));
 }
 

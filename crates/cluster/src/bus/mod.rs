@@ -89,6 +89,9 @@ pub trait BusHost: Send + Sync + 'static {
     /// Delivers a message that was published on another node to local subscribers.
     fn deliver_published(&self, sharded: bool, channel: &[u8], message: &[u8]);
 
+    /// Disconnects the local subscribers, so that they know that they have missed messages.
+    fn disconnect_subscribers(&self);
+
     /// Wakes the publishers that were waiting because of backpressure.
     fn resume_publishers(&self);
 
@@ -300,6 +303,7 @@ impl Bus {
             Output::Publish { sharded, channel, message } => {
                 self.host.deliver_published(sharded, &channel, &message);
             }
+            Output::PublishesMissed => self.host.disconnect_subscribers(),
             Output::SlotsLost(slots) => self.host.slots_lost(&slots),
             Output::SlotsMoved(slots) => self.host.slots_moved(&slots),
             Output::RoleChanged => self.host.role_changed(),

@@ -198,6 +198,8 @@ bitflags! {
         const MANUAL = 1 << 11;
         /// If the sender has a password, it can prove that on the bus.
         const PASSWORD_KEYS = 1 << 12;
+        /// In a PING: the sender has dropped published messages for the receiver.
+        const DROPPED_PUBLISHES = 1 << 13;
     }
 }
 

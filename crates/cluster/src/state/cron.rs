@@ -4,7 +4,7 @@ use rand::Rng;
 
 use super::{Cluster, Output};
 use crate::message::{HeartbeatKind, NodeFlags};
-use crate::node::{LinkId, Node, NodeKey};
+use crate::node::{LinkId, LossNotice, Node, NodeKey};
 use crate::settings::Millis;
 
 /// The interval at which [`Cluster::tick`] must be called.
@@ -180,7 +180,7 @@ impl Cluster {
             true => node.heartbeat_received,
             false => node.last_seen(),
         };
-        self.now.saturating_sub(last_contact) > interval
+        self.now.saturating_sub(last_contact) > interval || node.loss_notice == LossNotice::Due
     }
 
     /// Resets a link that seems broken, sends a ping when one is due, and flags the node PFAIL

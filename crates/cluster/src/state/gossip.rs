@@ -7,7 +7,7 @@ use crate::NodeId;
 use crate::message::{
     Body, Extension, Gossip, Header, HeartbeatKind, Message, MessageFlags, NodeFlags,
 };
-use crate::node::{Address, LinkId, NodeKey};
+use crate::node::{Address, LinkId, LossNotice, NodeKey};
 use crate::settings::{ClientAnnounce, Millis};
 
 /// Minimum number of gossip entries in a heartbeat, if the cluster has enough nodes.
@@ -64,12 +64,19 @@ impl Cluster {
             return;
         };
         let (receiver, inbound, now) = (state.node, state.inbound, self.now);
+        let mut flags = MessageFlags::EXTENSIONS;
         let is_authenticated = state.proof != Proof::None;
         let mut supports_extensions = state.supports_extensions;
         if let Some(node) = receiver.and_then(|key| self.nodes.get_mut(&key)) {
             supports_extensions |= node.has_flag(NodeFlags::EXTENSIONS);
             match heartbeat_kind {
-                HeartbeatKind::Ping if !inbound => node.ping_sent = now,
+                HeartbeatKind::Ping if !inbound => {
+                    node.ping_sent = now;
+                    if node.loss_notice != LossNotice::Settled {
+                        node.loss_notice = LossNotice::Sent;
+                        flags |= MessageFlags::DROPPED_PUBLISHES;
+                    }
+                }
                 HeartbeatKind::Meet if !inbound => node.meet_sent = now,
                 _ => {}
             }
@@ -95,7 +102,7 @@ impl Cluster {
         });
         if let Some(header) = &mut message.header {
             // Advertise support for extensions even if this message has none.
-            header.message_flags = header.message_flags.union(MessageFlags::EXTENSIONS);
+            header.message_flags = header.message_flags.union(flags);
         }
         if heartbeat_kind == HeartbeatKind::Ping
             && let Some(node) = receiver.and_then(|key| self.nodes.get(&key))

@@ -102,6 +102,8 @@ pub enum Output {
         channel: Vec<u8>,
         message: Vec<u8>,
     },
+    /// Published messages have not reached this node. Its subscribers must be disconnected.
+    PublishesMissed,
     /// Another shard has taken these slots from ours. Their remaining keys must be deleted.
     SlotsLost(SlotSet),
     /// These slots have changed owner or become unassigned. Subscribers to their shard channels

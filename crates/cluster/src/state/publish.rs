@@ -1,7 +1,8 @@
 //! Propagates pub/sub messages to other nodes.
 //!
 //! When the queue of a link is full, publishers wait for a node that is still reading. The messages
-//! for any other node are dropped, so that it does not delay the healthy ones.
+//! for any other node are dropped, so that it does not delay the healthy ones. The next ping
+//! tells that node, which disconnects its subscribers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +10,7 @@ use std::sync::atomic::Ordering;
 use super::Cluster;
 use super::links::{Link, QUEUED_BYTES_MAX};
 use crate::message::{Body, Message, MessageType, NodeFlags};
-use crate::node::{LinkId, NodeKey};
+use crate::node::{LinkId, LossNotice, NodeKey};
 
 impl Cluster {
     /// Sends a published message to all other nodes, or to those of this shard if `sharded`.
@@ -50,6 +51,9 @@ impl Cluster {
         let queued_bytes = link.queued_bytes();
         if self.drop_threshold(link).is_some_and(|bytes_max| queued_bytes > bytes_max) {
             let node = self.node_mut(key);
+            if !node.is_foreign {
+                node.loss_notice = LossNotice::Due;
+            }
             if !std::mem::replace(&mut node.is_dropping_publishes, true) {
                 tracing::warn!("Dropping published messages for node {node}: it is not reading");
             }

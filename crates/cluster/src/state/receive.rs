@@ -4,7 +4,7 @@ use super::{Cluster, Output};
 use crate::message::{
     Body, Extension, Gossip, Header, HeartbeatKind, Message, MessageFlags, MessageType, NodeFlags,
 };
-use crate::node::{Address, LinkId, NodeKey};
+use crate::node::{Address, LinkId, LossNotice, NodeKey};
 use crate::{NodeId, SlotSet};
 
 /// The contents of a PING, PONG or MEET.
@@ -201,6 +201,13 @@ impl Cluster {
     /// Updates the sender's state from the header of any full message.
     fn process_header(&mut self, sender: NodeKey, link: LinkId, header: &Header) {
         self.record_contact(sender);
+        if header.message_flags.intersects(MessageFlags::DROPPED_PUBLISHES) {
+            tracing::warn!(
+                "Node {} has dropped published messages for this node",
+                self.node(sender)
+            );
+            self.outputs.push(Output::PublishesMissed);
+        }
         let supports_extensions =
             self.links.get(&link).is_some_and(|link| link.supports_extensions);
         let node = self.node_mut(sender);
@@ -451,6 +458,9 @@ impl Cluster {
         let node = self.node_mut(peer);
         node.pong_received = now;
         node.ping_sent = 0;
+        if node.loss_notice == LossNotice::Sent {
+            node.loss_notice = LossNotice::Settled;
+        }
         if node.has_flag(NodeFlags::PFAIL) {
             node.flags.set(NodeFlags::PFAIL, false);
             self.request_save(false);

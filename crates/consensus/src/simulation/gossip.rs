@@ -56,6 +56,7 @@ impl Gossip {
                 Output::ResumeWrites => server.resume_writes(),
                 Output::SiteRoleChanged(role) => server.site_role_changed(role),
                 Output::Publish { .. }
+                | Output::PublishesMissed
                 | Output::CheckApplicant(_)
                 | Output::AwaitedReplicasChanged
                 | Output::SlotsLost(_)

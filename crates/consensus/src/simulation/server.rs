@@ -476,6 +476,8 @@ impl BusHost for Server {
 
     fn deliver_published(&self, _: bool, _: &[u8], _: &[u8]) {}
 
+    fn disconnect_subscribers(&self) {}
+
     fn resume_publishers(&self) {}
 
     fn slots_lost(&self, _: &SlotSet) {}
