@@ -87,6 +87,7 @@ def check_chart(_: Path, __: Path) -> None:
     run("helm", "lint", "--strict", CHART, ALL_FEATURES, TIERED)
     run("helm", "lint", "--strict", CHART, ALL_FEATURES, GROUP)
     assert "cluster-consistency" not in render()
+    assert "--sentinel-password=$(SENTINEL_PASSWORD)" in render(GROUP, "--set=auth.sentinelPasswordKey=sentinel")
     assert "cluster-consistency strong\n" in render("--set=consistency.mode=strong,replicasPerShard=2")
     rendered = render(ALL_FEATURES, "--set=maxmemory=2gb,config.maxclients=2000000,config.lazyfree-lazy-expire=false,config.save=")
     for text in ["maxmemory 2gb", '"limits":{"memory":"3200Mi"}', '"memory":"3200Mi"}}', "maxclients 2000000", 'save ""',
@@ -113,6 +114,8 @@ def check_chart(_: Path, __: Path) -> None:
     assert rendered.count("type: LoadBalancer") == 1 and 'annotations: {"a":"b"}' in rendered
     for value, cause in [("shard=4", "shard"), ("shards=0", "shards"), ("maxmemory=1G", "such as 512mb"),
                          ("maxmemory=100", "such as 512mb"), ("config.port=1", "remove it"),
+                         ("config.sentinel-password=a", "auth.sentinelPasswordKey"), ("config.tls-key-file-pass=a", "unencrypted key"),
+                         ("config.cluster-bus-previous-secret=a", "auth.previousBusSecretKey"),
                          ("config.requirepass=a", "set auth.password"), ("config.maxMemory=1", "lower case"),
                          ("resources.limits.memory=0", "memoryOverheadPercent"),
                          ("acl.users.default=off", "another name"), ("acl.users.a b=on", "without spaces"),

@@ -62,8 +62,7 @@ resources:
   requests: { cpu: "1" }
   limits: {}
 
-# Directives of tsubame.conf. A change restarts the pods one at a time. Anyone who can read the
-# pods can read these values.
+# Directives of tsubame.conf. A change restarts the pods one at a time. Secrets are refused here.
 config:
   appendonly: "yes"
   cluster-node-timeout: 5000
@@ -93,6 +92,8 @@ auth:
   existingSecret: ""
   # A key of that Secret with a former bus secret that the nodes still accept, during a rotation.
   previousBusSecretKey: ""
+  # A key of that Secret with the `sentinel-password` of a replication group.
+  sentinelPasswordKey: ""
 
 acl:
   # Users and their rules, as in ACL SETUSER. Example: `shop: "on #SHA256 ~shop:* +@read +@write"`

@@ -126,6 +126,9 @@ volumeMounts:
 {{- end }}
 {{- if .Values.group.enabled }}
 - --group-members=$(GROUP_MEMBERS)
+{{- if .Values.auth.sentinelPasswordKey }}
+- --sentinel-password=$(SENTINEL_PASSWORD)
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -145,6 +148,10 @@ volumeMounts:
 {{- if not $values.standalone }}
 - name: BUS_SECRET
   valueFrom: { secretKeyRef: { name: {{ .auth }}, key: bus-secret } }
+{{- with $values.auth.sentinelPasswordKey }}
+- name: SENTINEL_PASSWORD
+  valueFrom: { secretKeyRef: { name: {{ include "tsubame.authSecret" $.root }}, key: {{ quote . }} } }
+{{- end }}
 {{- with $values.auth.previousBusSecretKey }}
 - name: PREVIOUS_BUS_SECRET
   valueFrom: { secretKeyRef: { name: {{ include "tsubame.authSecret" $.root }}, key: {{ quote . }} } }

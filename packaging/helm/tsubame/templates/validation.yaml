@@ -23,6 +23,9 @@ names, types and ranges, because its errors cannot name a remedy.
   "availability-zone" "set spreadByZone instead"
   "backup-url" "set backup.url instead"
   "cluster-bus-secret" "set auth.existingSecret instead"
+  "cluster-bus-previous-secret" "set auth.previousBusSecretKey instead"
+  "sentinel-password" "set auth.sentinelPasswordKey instead"
+  "tls-.*key-file-pass" "put an unencrypted key into tls.existingSecret instead"
   "cluster-enabled" "set standalone or group.enabled instead"
   "group-(consistency|members|name)" "set the values of group instead"
   "masterauth|primaryauth|requirepass" "set auth.password instead"
@@ -78,7 +81,7 @@ names, types and ranges, because its errors cannot name a remedy.
 {{- end }}
 {{- end }}
 
-{{- $variables := list "POD_IP" "POD_NAME" "ZONE" "TMPDIR" "GROUP_MEMBERS" "REDISCLI_AUTH" "SERVER_PASSWORD" "BUS_SECRET" "PREVIOUS_BUS_SECRET" }}
+{{- $variables := list "POD_IP" "POD_NAME" "ZONE" "TMPDIR" "GROUP_MEMBERS" "REDISCLI_AUTH" "SERVER_PASSWORD" "BUS_SECRET" "PREVIOUS_BUS_SECRET" "SENTINEL_PASSWORD" }}
 {{- range .Values.extraEnv }}
 {{- if has .name $variables }}
 {{- fail (printf "extraEnv cannot set %s, because the chart or an earlier entry sets it; remove that entry" .name) }}
