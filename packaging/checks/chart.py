@@ -13,6 +13,7 @@ from .support import HERE, require, run
 CHART = HERE / "helm/tsubame"
 ALL_FEATURES = ("--set=tls.enabled=true,tls.existingSecret=tls,backup.url=s3://bucket/prefix,backup.retentionSeconds=6048000,"
                 "serviceMonitor.enabled=true,prometheusRule.enabled=true,networkPolicy.monitors[0].podSelector.matchLabels.a=b")
+SECRET = "--set=auth.existingSecret=credentials"
 # For each alert, series that raise it and series that must not. `1x20` is the value 1 for 20 minutes.
 # Labels can follow the name of a metric, separated by commas.
 ALERTS = {
@@ -68,7 +69,7 @@ TIERED_ALERTS = {
 
 
 def render(*options: str) -> str:
-    return run("helm", "template", "tsubame", CHART, "--namespace=default", *options)
+    return run("helm", "template", "tsubame", CHART, "--namespace=default", SECRET, *options)
 
 
 def rules(*options: str) -> str:
@@ -115,6 +116,7 @@ def check_chart(_: Path, __: Path) -> None:
     for value, cause in [("shard=4", "shard"), ("shards=0", "shards"), ("maxmemory=1G", "such as 512mb"),
                          ("maxmemory=100", "such as 512mb"), ("config.port=1", "remove it"),
                          ("config.sentinel-password=a", "auth.sentinelPasswordKey"), ("config.tls-key-file-pass=a", "unencrypted key"),
+                         ("auth.existingSecret=", "cannot read the installed"), ("tls.enabled=true", "cannot read the installed"),
                          ("config.cluster-bus-previous-secret=a", "auth.previousBusSecretKey"),
                          ("config.requirepass=a", "set auth.password"), ("config.maxMemory=1", "lower case"),
                          ("resources.limits.memory=0", "memoryOverheadPercent"),
@@ -132,7 +134,7 @@ def check_chart(_: Path, __: Path) -> None:
                          ("spreadByZone=true", "Kubernetes 1.35"),
                          ("spreadByZone=true,topologySpreadConstraints[0].maxSkew=1", "only one of spreadByZone"),
                          ("extraEnv[0].name=POD_IP,extraEnv[0].value=a", "cannot set POD_IP")]:
-        done = subprocess.run(["helm", "template", CHART, "--kube-version=1.34.0", "--set", value], text=True, capture_output=True)
+        done = subprocess.run(["helm", "template", CHART, "--kube-version=1.34.0", SECRET, "--set", value], text=True, capture_output=True)
         assert done.returncode != 0 and cause in done.stderr, f"{value}: {done.stderr}"
 
 

@@ -99,7 +99,7 @@ def check_chart_package(_: Path, work: Path) -> None:
     require("helm")
     image = "registry.example/tsubame"
     chart = run(PACKAGE, "chart", work, env=os.environ | {"TSUBAME_IMAGE": image}).strip()
-    assert f"{image}:{VERSION}" in run("helm", "template", chart)
+    assert f"{image}:{VERSION}" in run("helm", "template", chart, "--set=auth.existingSecret=credentials")
 
 
 def check_crate_files(_: Path, __: Path) -> None:

@@ -168,7 +168,7 @@ def check_zones(namespace: Namespace) -> None:
     assert sum(shard[0] >= 3 for shard in release.shards()) <= 1, release.status()
     # Only the API server validates the spreading.
     namespace.shell("helm template other $CHART --kube-version=1.35.0 --set spreadByZone=true"
-                    " --no-hooks | kubectl create --dry-run=server -f -")
+                    " --set auth.existingSecret=other --no-hooks | kubectl create --dry-run=server -f -")
 
 
 def check_strong(namespace: Namespace) -> None:

@@ -1,5 +1,11 @@
 {{- /* A generated value is read back from the installed Secret, so an upgrade does not change it. */}}
 {{- $name := include "tsubame.name" . }}
+{{- if or (not .Values.auth.existingSecret) (and .Values.tls.enabled (not .Values.tls.existingSecret)) }}
+{{- /* Without access to the cluster, even a list is empty. With access, it has the key `items`. */}}
+{{- if not (lookup "v1" "Secret" .Release.Namespace "") }}
+{{- fail "this render cannot read the installed Secrets, and would replace them with new ones; set auth.existingSecret, and tls.existingSecret with TLS, or use --dry-run=server" }}
+{{- end }}
+{{- end }}
 {{- $auth := dict }}
 {{- $tls := dict }}
 {{- if not .Values.auth.existingSecret }}
