@@ -88,6 +88,17 @@ fn form<const N: usize>(extra: &str) -> [Server; N] {
     nodes
 }
 
+/// A cluster without replicas is degraded, so the tool fails.
+fn status(seed: &Server) -> String {
+    let (_, output) = run(Server::binary(), &format!("cluster status {}", address(seed)));
+    assert!(output.contains("The cluster is "), "{output}");
+    output
+}
+
+fn whole_log(node: &Server) -> String {
+    std::fs::read_to_string(node.dir().join("server.log")).expect("the node has a log")
+}
+
 fn meet(from: &Server, to: &Server) {
     ok(from, &format!("CLUSTER MEET 127.0.0.1 {}", to.port));
 }
@@ -98,9 +109,9 @@ fn knows(node: &Server, other: &Server) -> bool {
 
 #[track_caller]
 fn assert_refused(stranger: &Server, member: &Server) {
-    let start = member.log().len();
+    let start = whole_log(member).len();
     meet(stranger, member);
-    wait_until("the node is refused", || member.log()[start..].contains(REFUSAL));
+    wait_until("the node is refused", || whole_log(member)[start..].contains(REFUSAL));
     assert!(!knows(member, stranger) && !knows(stranger, member));
 }
 
@@ -127,7 +138,7 @@ fn node_without_the_password_learns_nothing_and_takes_no_slots() {
         assert!(text(&stranger, "CLUSTER INFO").contains("cluster_stats_messages_received:0"));
         assert_eq!(text(&members[0], "GET b"), "kept");
         wait_for_protection(&members, "password");
-        assert!(!tool(&format!("status {}", address(&members[0]))).contains("unprotected"));
+        assert!(!status(&members[0]).contains("unprotected"));
     }
 }
 
@@ -146,8 +157,7 @@ fn member_can_introduce_a_node_without_the_password() {
     let ([member], guest) = (form(PASSWORD), start(""));
     meet(&member, &guest);
     wait_until("the node joins", || knows(&member, &guest) && knows(&guest, &member));
-    let (_, status) = run(Server::binary(), &format!("cluster status {}", address(&member)));
-    assert!(status.contains("the cluster bus is unprotected"), "{status}");
+    assert!(status(&member).contains("the cluster bus is unprotected"));
 }
 
 #[test]
@@ -182,13 +192,14 @@ fn id_of_a_member_is_not_enough_for_gossip_or_consensus() {
 fn password_is_added_replaced_and_removed_one_node_at_a_time() {
     let nodes = form::<3>("");
     for password in ["secret", "next", ""] {
-        let start = nodes[0].log().len();
+        let start = whole_log(&nodes[0]).len();
         for node in &nodes {
             ok(node, &format!("CONFIG SET requirepass {password}"));
             wait_for_messages(&nodes);
         }
         if password != "secret" {
-            let has_ended = || nodes[0].log()[start..].contains("no longer accepts the removed");
+            let has_ended =
+                || whole_log(&nodes[0])[start..].contains("no longer accepts the removed");
             wait_until("the rotation ends", has_ended);
         }
         if password == "next" {
@@ -205,8 +216,6 @@ fn password_is_added_replaced_and_removed_one_node_at_a_time() {
 fn nodes_can_restart_between_the_steps_of_a_rotation() {
     let mut nodes = form::<2>(PASSWORD);
     nodes.iter().for_each(|node| ok(node, "ACL SETUSER default >next"));
-    let (is_healthy, _) = run(Server::binary(), &format!("cluster status {}", address(&nodes[0])));
-    assert!(is_healthy);
     for at in 0..2 {
         nodes[at].restart(&options("--requirepass next"));
         wait_for_messages(&nodes);
@@ -284,13 +293,11 @@ fn login_of_a_member_allows_no_administration() {
 #[test]
 fn status_reports_users_that_differ() {
     let nodes = form::<2>(PASSWORD);
-    let status = format!("status {}", address(&nodes[0]));
     for rules in ["on >one", "+get"] {
         ok(&nodes[1], &format!("ACL SETUSER app {rules}"));
-        let (is_healthy, output) = run(Server::binary(), &format!("cluster {status}"));
-        assert!(!is_healthy && output.contains("differ: app"), "{output}");
+        assert!(status(&nodes[0]).contains("differ: app"));
         ok(&nodes[0], &format!("ACL SETUSER app {rules}"));
-        tool(&status);
+        assert!(!status(&nodes[0]).contains("differ"));
     }
 }
 
