@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::message::{InSyncList, NodeFlags, Ports, Predecessor};
 use super::settings::{ClientAnnounce, Millis};
+use super::state::Proof;
 use super::{NodeId, SlotSet};
 
 /// A key into the node table. Unlike the node ID, it does not change at the end of a handshake.
@@ -68,6 +69,15 @@ impl WaitMode {
     }
 }
 
+/// Whether a node knows that published messages for it were dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LossNotice {
+    /// It has missed nothing, or has answered the ping that told it.
+    Settled,
+    Due,
+    Sent,
+}
+
 /// A node of the cluster, as seen by this node. Times are monotonic.
 #[derive(Debug, Clone)]
 pub struct Node {
@@ -119,8 +129,11 @@ pub struct Node {
     pub inbound: Option<LinkId>,
     /// The log has reported that published messages for the node are dropped.
     pub is_dropping_publishes: bool,
+    pub loss_notice: LossNotice,
     /// The last message of the node showed that it is not a Tsubame server with RPC support.
     pub is_foreign: bool,
+    /// What its last message has proved.
+    pub proof: Proof,
     pub wait_mode: WaitMode,
     /// The newest known list of this primary.
     pub in_sync: Option<InSyncList>,
@@ -172,7 +185,9 @@ impl Node {
             link: None,
             inbound: None,
             is_dropping_publishes: false,
+            loss_notice: LossNotice::Settled,
             is_foreign: false,
+            proof: Proof::None,
             wait_mode: WaitMode::Unknown,
             in_sync: None,
             is_unfit: false,
