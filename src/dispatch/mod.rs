@@ -48,6 +48,7 @@ pub use indexer::{
 pub use locking::key_locks::{MigrateResult, finish_migrate};
 pub use maintenance::cron::{drop_slots, repeat_slot_drops, ticks_per_second};
 pub use maintenance::watch::unregister_watches;
+pub use memory::audit::run_audit;
 pub use process::process;
 pub use replay::{
     Applier, ApplyFailure, ApplyProgress, FailureCause, ParallelReplay, Provenance, ReplayBatch,

@@ -688,8 +688,7 @@ directives! {
     /// Delay in microseconds after saving each key, for tests.
     rdb_key_save_delay: Int = int("rdb-key-save-delay", 0, INT_MIN, INT_MAX).hidden(),
     // Specific to Tsubame.
-    /// Saves the compression dictionaries, so that the data takes the same memory after a load. They
-    /// can contain parts of deleted values.
+    /// Saves the compression dictionaries, so that the data takes the same memory after a load.
     rdb_save_dictionaries: Bool = yes_no("rdb-save-dictionaries", true),
     /// Syncs a snapshot incrementally instead of once at the end.
     rdb_save_incremental_fsync: Bool = yes_no("rdb-save-incremental-fsync", true),

@@ -7,11 +7,24 @@ use zstd::zstd_safe::{
     self, CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat, zstd_sys,
 };
 
+use crate::shared_text::SampleSlice;
+
 /// The level without a trained dictionary. Level 3 saves less than 1% more on a node.
 const LEVEL: i32 = 1;
 
 const MAGIC: [u8; 4] = zstd_safe::MAGICNUMBER.to_le_bytes();
 const FRAME_HEADER_BYTES_MAX: usize = 18;
+
+/// A dictionary starts with a magic number, an ID and its entropy tables.
+pub const DICTIONARY_HEADER_BYTES_MAX: usize = 512;
+const DICTIONARY_MAGIC: [u8; 4] = zstd_sys::ZSTD_MAGIC_DICTIONARY.to_le_bytes();
+
+/// The ID of every dictionary with a [shared text](crate::shared_text). Earlier versions wrote
+/// dictionaries of whole values, whose ID is a hash.
+const DICTIONARY_ID: [u8; 4] = *b"TSU1";
+
+/// The entropy tables are computed from one in this many samples.
+const ENTROPY_DIVISOR: usize = 4;
 
 /// A context of this thread, which is created when it is first needed. The level bounds its size.
 /// It does not count towards `maxmemory`, because a read can allocate one.
@@ -54,45 +67,43 @@ impl PreparedDictionary {
     }
 }
 
-/// Trains a dictionary of at most `bytes_max` on the concatenated `samples` with these lengths. It
-/// is empty if the samples are few or uniform.
-///
-/// # Panics
-/// If the lengths do not add up to that of `samples`.
-#[expect(unsafe_code, reason = "`zstd` wraps only the trainer that searches for its parameters")]
-pub fn train_dictionary(samples: &[u8], lens: &[usize], bytes_max: usize) -> Vec<u8> {
-    assert_eq!(
-        lens.iter().try_fold(0, |sum: usize, len| sum.checked_add(*len)),
-        Some(samples.len())
-    );
-    // The search takes ten times as long, and changes the compressed size by about 1%.
-    let parameters = zstd_sys::ZDICT_fastCover_params_t {
-        k: bytes_max.min(512) as u32,
-        d: 8,
-        f: 18,
-        accel: 4,
-        steps: 0,
-        nbThreads: 0,
-        splitPoint: 1.0,
-        shrinkDict: 0,
-        shrinkDictMaxRegression: 0,
-        zParams: zstd_sys::ZDICT_params_t { compressionLevel: 0, notificationLevel: 0, dictID: 0 },
+/// Returns a dictionary with a [shared text](crate::shared_text), and with entropy tables for
+/// values like `samples`.
+#[expect(unsafe_code, reason = "`zstd` wraps only the trainers that select the content too")]
+pub fn build_dictionary(text: &[u8], samples: SampleSlice<'_>) -> Vec<u8> {
+    let samples = samples.split_at(samples.lens().len().div_ceil(ENTROPY_DIVISOR)).0;
+    let parameters = zstd_sys::ZDICT_params_t {
+        compressionLevel: 0,
+        notificationLevel: 0,
+        dictID: u32::from_le_bytes(DICTIONARY_ID),
     };
-    let mut content = vec![0; bytes_max];
-    // SAFETY: the output has `bytes_max` bytes, and the assertion covers the input.
+    let mut content = vec![0; DICTIONARY_HEADER_BYTES_MAX + text.len()];
+    // SAFETY: each buffer is passed with its length, and the lengths of the samples add up.
     let len = unsafe {
-        zstd_sys::ZDICT_trainFromBuffer_fastCover(
+        zstd_sys::ZDICT_finalizeDictionary(
             content.as_mut_ptr().cast(),
-            bytes_max,
-            samples.as_ptr().cast(),
-            lens.as_ptr(),
-            lens.len() as u32,
+            content.len(),
+            text.as_ptr().cast(),
+            text.len(),
+            samples.bytes().as_ptr().cast(),
+            samples.lens().as_ptr(),
+            samples.lens().len() as u32,
             parameters,
         )
     };
-    // An error code is close to `usize::MAX`.
-    content.truncate(if len > bytes_max { 0 } else { len });
-    content
+    // An error code is close to `usize::MAX`. The text alone is a valid dictionary too.
+    content.get(..len).unwrap_or(text).to_vec()
+}
+
+/// Returns the position of the shared text in a valid dictionary, or `None` if an earlier version
+/// has trained it.
+#[expect(unsafe_code, reason = "`zstd` does not wrap this function")]
+pub fn shared_text_start(dictionary: &[u8]) -> Option<usize> {
+    let Some(rest) = dictionary.strip_prefix(&DICTIONARY_MAGIC) else { return Some(0) };
+    // SAFETY: the buffer is passed with its length.
+    let len =
+        unsafe { zstd_sys::ZDICT_getDictHeaderSize(dictionary.as_ptr().cast(), dictionary.len()) };
+    (rest.starts_with(&DICTIONARY_ID) && len <= dictionary.len()).then_some(len)
 }
 
 /// Returns the payload for `text`, or `None` if compression fails. It can refer to the bytes of
@@ -189,16 +200,18 @@ fn with_decompression<R>(work: impl FnOnce(&mut DCtx<'static>) -> R) -> R {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shared_text::{Samples, select};
 
     #[test]
-    fn training_accepts_any_number_of_samples() {
-        let train = |count: usize| {
-            let texts = Vec::from_iter((0..count).map(|n| format!("record {n};").repeat(n % 40)));
-            let (bytes, lens) = (texts.concat(), Vec::from_iter(texts.iter().map(String::len)));
-            train_dictionary(bytes.as_bytes(), &lens, bytes.len() / 8).len()
-        };
-        let lens = Vec::from_iter((0..40).map(train));
-        assert!(lens[0] == 0 && lens[39] > 0, "{lens:?}");
+    fn dictionary_ends_with_its_shared_text_for_any_number_of_samples() {
+        let mut samples = Samples::default();
+        for n in 0..40 {
+            let text = select(samples.as_slice(), 1000);
+            let dictionary = build_dictionary(&text, samples.as_slice());
+            assert_eq!(dictionary[shared_text_start(&dictionary).unwrap()..], text);
+            assert!(PreparedDictionary::new(dictionary).is_some());
+            samples.push(format!("the record number {n};").repeat(n).as_bytes());
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use rand::seq::index;
 use rand::{Rng, RngCore};
 use tsubame_base::sys::defrag::{Cursor, Defrag};
+use tsubame_base::sys::size_class;
 
 use super::blob::Field;
 use super::elements::{ElementTable, ExpiryPack, Item, PackIter, is_live, repeat_draws};
@@ -145,6 +146,20 @@ impl Hash {
             Self::Listpack(pack) => pack.heap_bytes(),
             Self::Expiring(pack) => pack.as_listpack().heap_bytes(),
             Self::Table(fields) => fields.heap_bytes(samples),
+        }
+    }
+
+    /// Like [`Hash::heap_bytes`], but from the contents alone. It ignores spare capacity.
+    pub fn content_bytes(&self) -> usize {
+        /// About the memory of a table or an index besides the fields, in all and for each field.
+        const OVERHEAD_BYTES: (usize, usize) = (120, 16);
+        let overhead = |len| if len == 0 { 0 } else { OVERHEAD_BYTES.0 + len * OVERHEAD_BYTES.1 };
+        match self {
+            Self::Listpack(pack) => size_class(pack.bytes()),
+            Self::Expiring(pack) => size_class(pack.as_listpack().bytes()),
+            Self::Table(fields) => {
+                fields.element_bytes() + overhead(fields.len()) + overhead(fields.volatile_len())
+            }
         }
     }
 

@@ -23,6 +23,7 @@ pub mod node_compression;
 pub mod node_tiering;
 mod quicklist;
 pub mod set;
+pub mod shared_text;
 pub mod snapshot;
 pub mod sparse_array;
 pub mod stream;

@@ -41,7 +41,7 @@ use smallvec::SmallVec;
 use tsubame_base::sys::defrag::Defrag;
 
 pub use self::builder::Builder;
-pub(super) use self::encoding::Encoded;
+pub(super) use self::encoding::{Encoded, erase};
 use self::encoding::{count_entries, decode, entry_before, entry_size, u32_at};
 pub use self::encoding::{encoded_int_size, encoded_size};
 pub use self::iter::{Iter, Pairs};

@@ -35,6 +35,11 @@ pub trait CompressibleNodes {
     /// Tries at most one pending node. Repeated calls leave none.
     fn compress_step(&mut self);
 
+    /// Returns `true` if nodes may still share text of deleted elements. They count as pending.
+    fn is_retiring_text(&self) -> bool {
+        false
+    }
+
     /// Makes all inner nodes pending, or none.
     fn set_pending(&mut self, is_pending: bool);
 

@@ -126,11 +126,16 @@ fn usage(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     };
     let key = cx.ks.key(args.at(2));
+    // The compact size would confirm guesses about the values of other keys.
+    let shows_compaction = cx.server.key_filter(cx.client.user.as_deref(), args).shows_all();
     match cx.ks.peek_shared(&key) {
         Some(found) => {
             let cold_bytes = found.cold_size().map(|size| size.bytes as usize);
             let outside = || if found.is_compact() { 0 } else { obj_bytes(found, samples) };
-            let bytes = cold_bytes.unwrap_or_else(|| found.size() + outside());
+            let bytes = cold_bytes.unwrap_or_else(|| match shows_compaction {
+                true => found.size() + outside(),
+                false => found.plain_bytes(samples),
+            });
             cx.reply.len_int(TABLE_SLOT_BYTES + bytes);
         }
         None => cx.reply.null(),
@@ -149,6 +154,7 @@ pub(super) fn value_bytes(found: KeyRef<'_>, samples: usize) -> usize {
         Some(Obj::Raw(bytes)) => bytes.len(),
         Some(Obj::Long(bytes)) => bytes.len(),
         Some(Obj::Int(_)) | None => string_len(found),
+        Some(Obj::Hash(hash)) => hash.content_bytes(),
         Some(_) => obj_bytes(found, samples),
     }
 }

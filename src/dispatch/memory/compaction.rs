@@ -10,6 +10,7 @@ use tsubame_storage::keyspace::{
     Compressor, DbFilter, Depth, EvictionScope, Sweep, SweepPosition, SweepStep, Urgency,
 };
 
+use super::audit::start_due_audit;
 use super::cycle::{BACKGROUND_PERCENT, Cycle, REPEAT_MS};
 use crate::dispatch::executor::Executor;
 use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
@@ -176,6 +177,10 @@ impl Executor {
         let compaction = &server.engine.store.compaction;
         if self.worker_id == 0 {
             compaction.tick(ticks_per_second(&server));
+            // Without compression, no sweep would move the values of a retired dictionary.
+            if server.config.string_compression.get() {
+                start_due_audit(&server);
+            }
             let limit = compaction.memory_limit();
             if limit == 0 || server.memory_above(usable_bytes(limit)) == 0 {
                 compaction.count_read_growth(u64::MAX);

@@ -45,7 +45,7 @@ pub(super) struct LoadContext {
 pub(super) struct LoadedCompression {
     pub(super) shared_data: SharedData,
     pub(super) dictionaries: RestoredDictionaries,
-    /// The values are stored without the compression that they had in memory.
+    /// Values may be stored without the compression that they had in memory, even in a native file.
     pub(super) is_needed: bool,
 }
 

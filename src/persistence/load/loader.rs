@@ -178,7 +178,7 @@ impl<'a> Loader<'a> {
                 self.skip_module_aux("key metadata".to_owned(), false)?;
             }
             if matches!(item, Item::Key(_) | Item::Block(_)) {
-                self.start_keys(dialect);
+                self.start_keys();
             }
             if matches!(&item, Item::Key(record) if record.len() >= LARGE_RECORD_BYTES) {
                 parser.split_values_above(self.pooled_bytes_max());
@@ -281,17 +281,12 @@ impl<'a> Loader<'a> {
     }
 
     /// Passes the dictionaries and templates to the batches, unless that has been done.
-    fn start_keys(&mut self, dialect: Dialect) {
+    fn start_keys(&mut self) {
         self.context.compression.get_or_init(|| {
             let shared_data = std::mem::take(&mut self.shared_data);
             let limit = self.server.engine.store.compaction.memory_limit();
             let dictionaries = shared_data.restore_dictionaries(limit);
-            let is_kept = dialect == Dialect::Native && !dictionaries.is_empty();
-            LoadedCompression {
-                shared_data,
-                dictionaries,
-                is_needed: self.was_compressed && !is_kept,
-            }
+            LoadedCompression { shared_data, dictionaries, is_needed: self.was_compressed }
         });
     }
 

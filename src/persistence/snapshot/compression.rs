@@ -1,33 +1,59 @@
 //! What a snapshot keeps of the compression of the data in memory.
 
 use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use tsubame_storage::extension::RdbExtension;
+use tsubame_storage::keyspace::{Audit, AuditScan};
 use tsubame_storage::rdb::{Encoder, SharedData};
 
+use super::copier::{QUEUED_BYTES_MAX, SharedState};
+use crate::dispatch::run_audit;
 use crate::memory_policy::reserve;
 use crate::server::Server;
+
+/// The bytes of values that the audit examines. Text that they lack saves little memory.
+const AUDIT_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
 pub(super) struct SavedCompression {
     /// The bytes in use, if compression has saved a substantial part of that.
     used_bytes: Option<u64>,
-    pub(super) shared_data: SharedData,
+    /// Set at the end of the audit. The walkers wait for that.
+    pub(super) shared_data: OnceLock<SharedData>,
     /// The compressed nodes of lists and streams are written as they are.
     pub(super) has_nodes: bool,
 }
 
+/// Completes the audit, after the snapshot point. The snapshot then has no text of a value that was
+/// deleted before that point.
+pub(super) fn finish_audit(server: &Server, shared: &Arc<SharedState>, audit: Audit) {
+    // Nothing is written meanwhile, so what writers copy stays in memory.
+    let state = shared.clone();
+    let is_cut_short = move || {
+        state.is_aborted() || state.unsequenced_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
+    };
+    let scan = run_audit(server, AuditScan::new(audit, Some(AUDIT_BYTES_MAX)), is_cut_short);
+    let data = scan.map(|(scan, _)| SharedData::from_audit(scan.audit));
+    _ = shared.compression.shared_data.set(data.unwrap_or_default());
+}
+
 impl SavedCompression {
-    pub(super) fn capture(server: &Server, is_native: bool) -> Self {
+    /// Also returns the argument of [`finish_audit`], unless the values share nothing.
+    pub(super) fn capture(server: &Server, is_native: bool) -> (Self, Option<Audit>) {
         let (config, compaction) = (&server.config, &server.engine.store.compaction);
         let used = server.memory.accounting.counted();
         let used_bytes = (compaction.saved_bytes() > reserve(used)).then_some(used);
-        // Like a dictionary, the prefix of a stream's node can contain deleted data.
         let is_kept = config.rdb_save_dictionaries.get() && config.string_compression.get();
         let has_dictionaries = is_kept && (is_native || used_bytes.is_some());
         let dictionaries = has_dictionaries.then_some(&*compaction.dictionaries);
-        let shared_data = SharedData::capture(dictionaries, is_native);
-        Self { used_bytes, shared_data, has_nodes: is_kept && is_native }
+        let audit = SharedData::audit(dictionaries, is_native, compaction.memory_limit());
+        let (shared_data, audit) = match audit.is_complete() {
+            true => (SharedData::default().into(), None),
+            false => (OnceLock::new(), Some(audit)),
+        };
+        (Self { used_bytes, shared_data, has_nodes: is_kept && is_native }, audit)
     }
 
     /// Passes the aux fields to `write`.
@@ -41,6 +67,6 @@ impl SavedCompression {
             encoder.aux(&mut field, RdbExtension::CompressedMemory.tag(), used.to_string());
             write(&field)?;
         }
-        self.shared_data.write(encoder, write)
+        self.shared_data.get().expect("the audit has ended").write(encoder, write)
     }
 }

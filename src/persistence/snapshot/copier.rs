@@ -221,8 +221,8 @@ impl Copier {
         let usage =
             Usage::from_access_bits(entry.access(), self.now_ms, &self.config, &self.admission);
         if entry.is_compact() {
-            let shared_data = &self.shared.compression.shared_data;
             if self.shared.is_native
+                && let Some(shared_data) = self.shared.compression.shared_data.get()
                 && self.encoder.compact_entry(&mut block.bytes, (entry, usage), shared_data)
             {
                 return block.keys += 1;

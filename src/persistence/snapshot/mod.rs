@@ -38,7 +38,7 @@ use tsubame_storage::rdb::{Checksum, Encoder, Format, NATIVE_FORMAT, Unsupported
 use tsubame_storage::stats::ScratchThread;
 use tsubame_storage::tier::ColdReadError;
 
-use self::compression::SavedCompression;
+use self::compression::{SavedCompression, finish_audit};
 use self::copier::{Copier, Fragment, SharedState};
 pub(super) use self::definitions::SavedDefinitions;
 use self::limit::{CopyLimit, STALL_TIMEOUT};
@@ -189,7 +189,7 @@ pub(crate) fn take_with_permit(
     let (sender, fragments) = channel();
     let limit = CopyLimit::new(server.memory.snapshot_backpressure.clone());
     let memory_limit = server.engine.store.compaction.memory_limit();
-    let compression = SavedCompression::capture(server, is_native);
+    let (compression, audit) = SavedCompression::capture(server, is_native);
     let shared =
         SharedState { memory_limit, is_native, compression, handle, limit, ..Default::default() };
     let shared = Arc::new(shared);
@@ -211,6 +211,9 @@ pub(crate) fn take_with_permit(
         create_snapshot_point(executor, copier, at_snapshot_point)
     });
     let point = point.wait(server).ok_or(SnapshotError::Cancelled)??;
+    if let Some(audit) = audit {
+        finish_audit(server, &shared, audit);
+    }
     let encoder = Encoder { format: point.format, ..encoder };
     let scratch = server.memory.accounting.scratch_thread(&shared.temporary);
     let out = &mut UntrackedWriter { out, scratch: &scratch };

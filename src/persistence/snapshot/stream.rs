@@ -344,7 +344,7 @@ impl SnapshotWriter<'_> {
         }
         self.write(&std::mem::take(&mut header))?;
         let (server, shared, point) = (self.server, self.shared, self.point);
-        // After FLUSHALL, values that wait to be freed still use their dictionaries.
+        // After FLUSHALL, values that wait to be freed still count as compressed.
         if point.db_sizes.iter().any(|(keys, _)| *keys > 0) {
             shared.compression.write(encoder, |piece| self.write(piece))?;
         }

@@ -32,6 +32,9 @@ impl Walker {
     pub(super) fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
         let started = executor.ticks();
         self.copier.shared.check_limit();
+        if self.copier.shared.compression.shared_data.get().is_none() {
+            return TaskProgress::Stopped(Stop::Retry);
+        }
         loop {
             let step = match self.copy_large_value(executor) {
                 StepResult::Progressed => StepResult::Progressed,

@@ -5,6 +5,7 @@ mod acl_config_rewrite;
 mod acl_roles;
 mod bad_input;
 mod bus_auth;
+mod deleted_values;
 mod file_modes;
 mod forged_lines;
 mod key_names;

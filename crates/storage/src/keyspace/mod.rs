@@ -30,7 +30,7 @@ pub use changes::events::{Event, Invalidation, Subkeys};
 pub use changes::hook::Change;
 pub use changes::tracking::{TrackingState, TrackingTable};
 pub use changes::watch::{WatchFlag, Watchers};
-pub use compact::{Compaction, Depth, Overflow, Sweep, SweepPosition, SweepStep};
+pub use compact::{AuditScan, Compaction, Depth, Overflow, Sweep, SweepPosition, SweepStep};
 pub use expiry::expire::{ExpiryPolicy, VolatileCounts};
 pub use expiry::fields::{may_have_field_ttls, may_have_member_ttls};
 pub use expiry::replica_keys::ReplicaKeys;

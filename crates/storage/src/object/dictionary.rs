@@ -1,10 +1,12 @@
-//! Trained Zstandard dictionaries.
+//! Zstandard dictionaries, and their training.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use tsubame_types::codec::{self, PreparedDictionary};
+use tsubame_base::sys::{TemporaryMemory, kind, os};
+use tsubame_types::codec::{self, DICTIONARY_HEADER_BYTES_MAX, PreparedDictionary};
+use tsubame_types::shared_text::{self, SampleSlice};
 use zstd::zstd_safe::CDict;
 
 /// Level 3 saves 4% more than level 1. Below this memory limit, its larger tables take more than
@@ -14,6 +16,12 @@ const LEVEL_3_LIMIT_BYTES_MIN: u64 = 10 << 20;
 /// The limits of a small and of a large dictionary. The latter is for many kinds of values at once.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 const LARGE_BYTES_MAX: usize = 512 << 10;
+
+/// One part in this many of the samples is used to compare dictionaries, and not for training.
+const TEST_DIVISOR: usize = 16;
+
+/// A large dictionary is used if its output has less than this fraction of the size.
+const LARGE_IMPROVEMENT_MIN: f64 = 0.75;
 
 /// A replaced dictionary with fewer values costs more memory than it is worth.
 const OBSOLETE_VALUES_MAX: i64 = 4096;
@@ -34,47 +42,15 @@ pub(crate) struct Dictionary {
     pub(crate) is_retiring: AtomicBool,
     /// The attempts to move a value to a newer dictionary.
     moves: AtomicI64,
+    /// Set when the dictionary is *retired*: it has text that no value has, so all of its values
+    /// must move to this one. Until then, both take memory.
+    successor: OnceLock<(Arc<Codec>, TemporaryMemory<kind::Compaction>)>,
 }
 
 /// The current dictionary, prepared for compression too.
 pub(crate) struct Codec {
     prepared: CDict<'static>,
     pub(crate) dictionary: Arc<Dictionary>,
-}
-
-/// Returns the dictionary sizes in bytes that are worth trying, in ascending order. There is at
-/// least one. A `memory_limit` of 0 means none.
-pub(super) fn dictionary_sizes(samples: &[u8], memory_limit: u64) -> impl Iterator<Item = usize> {
-    let affordable = match memory_limit {
-        0 => LARGE_BYTES_MAX,
-        // A large dictionary needs the tables of level 3.
-        1..LEVEL_3_LIMIT_BYTES_MIN => 0,
-        _ => (memory_limit / 32).min(LARGE_BYTES_MAX as u64) as usize,
-    };
-    let large = Some(affordable.min(samples.len() / 3))
-        .filter(|it| *it >= 2 * SMALL_BYTES_MAX && repeats_much_text(samples));
-    [SMALL_BYTES_MAX.min(samples.len() / 8)].into_iter().chain(large)
-}
-
-/// Returns `true` if most of the samples is text that recurs, and a small dictionary may not hold all
-/// of that. This check takes far less time and memory than a training.
-fn repeats_much_text(samples: &[u8]) -> bool {
-    /// One in this many substrings of 32 bytes is examined. Their hash selects them.
-    const STRIDE: usize = 128;
-    const OCCURRENCES_MIN: usize = 4;
-    let hash = |text: &[u8]| {
-        let words = text.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word));
-        words.fold(0u64, |hash, word| {
-            (hash.rotate_left(29) ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15)
-        })
-    };
-    let selected = samples.windows(32).map(hash).filter(|hash| *hash < u64::MAX / STRIDE as u64);
-    // The limit matters only if a run of equal bytes is selected.
-    let mut hashes = Vec::from_iter(selected.take(4 * samples.len() / STRIDE));
-    hashes.sort_unstable();
-    let recurring = hashes.chunk_by(u64::eq).filter(|equal| equal.len() >= OCCURRENCES_MIN);
-    let (distinct, total) = recurring.fold((0, 0), |(count, sum), it| (count + 1, sum + it.len()));
-    distinct * STRIDE > SMALL_BYTES_MAX / 2 && total > hashes.len() / 2
 }
 
 impl Dictionary {
@@ -89,6 +65,7 @@ impl Dictionary {
             hashes: AtomicI64::new(0),
             is_retiring: AtomicBool::new(false),
             moves: AtomicI64::new(0),
+            successor: OnceLock::new(),
         }))
     }
 
@@ -105,6 +82,27 @@ impl Dictionary {
         if is_hash {
             self.hashes.fetch_add(sign, Ordering::Relaxed);
         }
+    }
+
+    pub(super) fn has_values(&self) -> bool {
+        self.values.load(Ordering::Relaxed) > 0
+    }
+
+    /// Makes all values move to `successor`. With `is_current`, that replaces a codec.
+    pub(super) fn retire(&self, successor: Arc<Codec>, is_current: bool) {
+        let bytes = self.heap_bytes() + if is_current { 0 } else { successor.heap_bytes() };
+        _ = self.successor.set((successor, TemporaryMemory::new(bytes)));
+    }
+
+    /// Returns the dictionary that the values of a retired one move to. It is not retired itself.
+    pub(crate) fn successor(&self) -> Option<&Arc<Codec>> {
+        let (next, _) = self.successor.get()?;
+        next.dictionary.successor().or(Some(next))
+    }
+
+    /// Returns the dictionary, or its successor if it is retired.
+    pub(crate) fn latest(&self) -> &Self {
+        self.successor().map_or(self, |codec| &codec.dictionary)
     }
 
     /// Returns `true` if the remaining values should move to the current dictionary.
@@ -126,17 +124,41 @@ impl Dictionary {
 }
 
 impl Codec {
-    /// Trains a dictionary of at most `bytes_max` on the concatenated `samples` with these lengths.
-    /// That takes about 15 ms for each megabyte of samples.
-    pub(super) fn train(
-        samples: &[u8],
-        lens: &[usize],
-        bytes_max: usize,
-        memory_limit: u64,
-    ) -> Self {
-        let content = codec::train_dictionary(samples, lens, bytes_max);
-        let codec = Dictionary::new(content).and_then(|it| Self::new(it, memory_limit));
-        codec.expect("a trained dictionary is valid")
+    /// Returns a dictionary for values like `samples`, and the samples that it was not trained on. A
+    /// `memory_limit` of 0 means none.
+    pub(super) fn train(samples: SampleSlice<'_>, memory_limit: u64) -> (Self, SampleSlice<'_>) {
+        let (test, samples) = samples.split_at(samples.lens().len() / TEST_DIVISOR);
+        let _memory = TemporaryMemory::<kind::Compaction>::new(shared_text::working_bytes(
+            samples.bytes().len(),
+        ));
+        os::unmap_large_blocks_when_freed();
+        let bytes_max = match memory_limit {
+            0 => LARGE_BYTES_MAX,
+            // A large dictionary needs the tables of level 3.
+            1..LEVEL_3_LIMIT_BYTES_MIN => SMALL_BYTES_MAX,
+            _ => (memory_limit / 32).min(LARGE_BYTES_MAX as u64) as usize,
+        };
+        let build = |text: &[u8]| {
+            let dictionary = Dictionary::new(codec::build_dictionary(text, samples));
+            dictionary.and_then(|it| Self::new(it, memory_limit)).expect("the dictionary is valid")
+        };
+        let text = shared_text::select(samples, bytes_max - DICTIONARY_HEADER_BYTES_MAX);
+        let small_text = shared_text::shorten(&text, SMALL_BYTES_MAX - DICTIONARY_HEADER_BYTES_MAX);
+        let small = build(&small_text);
+        let large = (small_text.len() < text.len()).then(|| build(&text));
+        let large = large.filter(|it| it.ratio(test) < LARGE_IMPROVEMENT_MIN * small.ratio(test));
+        (large.unwrap_or(small), test)
+    }
+
+    /// Returns the output size per input byte, or 0 if there are no samples.
+    pub(super) fn ratio(&self, samples: SampleSlice<'_>) -> f64 {
+        let mut payload = Vec::new();
+        let output_bytes = |text: &[u8]| match self.compress(text, &mut payload) {
+            true => payload.len(),
+            false => text.len(),
+        };
+        samples.texts().map(output_bytes).sum::<usize>() as f64
+            / samples.bytes().len().max(1) as f64
     }
 
     /// Returns `None` if the dictionary is not valid for compression.
@@ -181,12 +203,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_dictionary_is_tried_only_for_many_recurring_texts() {
-        let sizes = |kinds: u64, memory_limit: u64| {
+    fn dictionary_is_large_only_for_many_recurring_texts() {
+        let is_large = |kinds: u64, memory_limit: u64| {
             let text = |n| StdRng::seed_from_u64(n % kinds).random_iter::<u8>().take(2000);
-            dictionary_sizes(&Vec::from_iter((0..600).flat_map(text)), memory_limit).count()
+            let mut samples = shared_text::Samples::default();
+            (0..1200).for_each(|n| samples.push(&Vec::from_iter(text(n))));
+            let (codec, _) = Codec::train(samples.as_slice(), memory_limit);
+            codec.dictionary.prepared.content().len() > SMALL_BYTES_MAX
         };
-        assert_eq!([5, 80, 600].map(|kinds| sizes(kinds, 0)), [1, 2, 1]);
-        assert_eq!(sizes(80, 8 << 20), 1);
+        assert_eq!([5, 80, 1200].map(|kinds| is_large(kinds, 0)), [false, true, false]);
+        assert!(!is_large(80, 8 << 20));
     }
 }

@@ -12,7 +12,7 @@ const PAUSE_FACTOR: u64 = 10;
 
 /// The measurements since the last training. The default is for a dictionary that has not been
 /// tested, and asks for a training after the first window.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct DriftDetector {
     /// The worst ratio for which no better dictionary was found.
     accepted_ratio: f64,

@@ -2,6 +2,7 @@
 //!
 //! This module does not know about tables, shards or files.
 
+mod audit;
 mod dictionary;
 mod drift;
 pub(crate) mod entry;
@@ -9,12 +10,14 @@ mod labels;
 pub(crate) mod limits;
 pub(crate) mod obj;
 mod restored;
+mod schedule;
 pub(crate) mod str_ref;
 mod template;
 mod training;
 pub(crate) mod usage;
 pub mod value;
 
+pub use audit::Audit;
 pub(crate) use dictionary::Dictionary;
 pub use entry::{
     EMBEDDED_BYTES_MAX, Entry, Expanded, Expansions, HashRef, KeyRef, Occasion, ValueRef,
@@ -24,9 +27,10 @@ pub use labels::Labels;
 pub use limits::FromConfig;
 pub use obj::{Obj, ObjType, Typed, WrongType};
 pub use restored::RestoredDictionaries;
+pub use schedule::Urgency;
 pub use str_ref::StrRef;
 pub use template::TemplateStats;
 pub(crate) use template::{TEMPLATES_MAX, Template};
-pub(crate) use training::{Attempt, Dictionaries};
-pub use training::{CompressionStats, Compressor, Urgency};
+pub(crate) use training::{Attempt, Dictionaries, PAYLOAD_BYTES_MAX};
+pub use training::{CompressionStats, Compressor};
 pub use usage::Usage;

@@ -70,7 +70,7 @@ impl Encoder {
         let parts = entry.parts();
         let indexes = [
             parts.template.map(|it| shared.template_index(it.get())),
-            parts.dictionary.map(|it| shared.dictionary_index(it.get())),
+            parts.dictionary.map(|it| shared.dictionary_index(it.get(), parts.payload)),
         ];
         if indexes.contains(&Some(None)) {
             return false;

@@ -100,6 +100,26 @@ impl<'a> Encoded<'a> {
     }
 }
 
+/// Overwrites the values of consecutive entries with constants of the same encoding and size.
+pub(crate) fn erase(mut entries: &mut [u8]) {
+    while !entries.is_empty() {
+        let (len, size) = (entry_len(entries, 0), entry_size(entries, 0));
+        let entry = &mut entries.split_off_mut(..size).expect("the entry is complete")[..len];
+        match entry[0] {
+            0..=0x7F => entry[0] = 0,
+            0x80..=0xBF => entry[1..].fill(0),
+            0xC0..=0xDF => entry.copy_from_slice(&[0xC0, 0x80]),
+            0xE0..=0xEF => entry[2..].fill(0),
+            0xF0 => entry[5..].fill(0),
+            _ => {
+                // A smaller integer would have a shorter encoding.
+                entry[1..].fill(0);
+                entry[len - 1] = 0x40;
+            }
+        }
+    }
+}
+
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }

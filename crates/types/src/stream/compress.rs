@@ -1,9 +1,9 @@
 //! Compression of the inner nodes of a long stream.
 //!
-//! A node is too small to compress well by itself. Consecutive nodes therefore share a *prefix*: a
-//! copy of the first few of them, which their payloads refer to. A read decompresses a node into a
-//! small cache of its thread, because consumers take one node in many requests. A write decompresses
-//! it in place, and makes it pending again.
+//! A node is too small to compress well by itself. Consecutive nodes therefore share a
+//! [prefix](super::prefix), which their payloads refer to. A read decompresses a node into a small
+//! cache of its thread, because consumers take one node in many requests. A write decompresses it in
+//! place, and makes it pending again.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -17,6 +17,7 @@ use tsubame_base::sys::{TemporaryMemory, kind, size_class};
 use super::entries::Entries;
 use super::id::StreamId;
 use super::node::{Node, NodeRef};
+use super::prefix::{Prefix, Prefixes};
 use super::slot::{NodeSlot, hash_ids};
 use crate::codec;
 use crate::node_compression::{
@@ -26,12 +27,6 @@ use crate::snapshot::{CompressedNode as Part, SnapshotPart};
 
 /// The most nodes that one step passes without trying them.
 const STEP_NODES: usize = 256;
-
-const PREFIX_BYTES: usize = 16 << 10;
-/// A stream with fewer nodes would save less than its prefix takes.
-const PREFIX_NODES_MIN: usize = 48;
-/// A prefix is replaced after this many nodes, so that it follows the data.
-const PREFIX_NODES_MAX: usize = 512;
 
 /// The limits of a thread's cache. It always keeps the last node.
 const CACHE_NODES_MAX: usize = 64;
@@ -51,11 +46,13 @@ thread_local! {
 #[derive(Debug)]
 pub(super) struct CompressedNode {
     payload: Vec<u8>,
-    prefix: Option<Arc<Vec<u8>>>,
+    prefix: Option<Arc<Prefix>>,
     /// Identifies the contents in the caches.
     serial: u64,
     /// The reads that have missed a cache.
     reads: ReadCount,
+    /// The payload has no text of deleted entries.
+    is_erased: bool,
     pub(super) last_id: StreamId,
     pub(super) live_ids_hash: u64,
     pub(super) live_count: u32,
@@ -64,11 +61,11 @@ pub(super) struct CompressedNode {
 
 /// The numbers of prefixes by their addresses, which the weak references keep from being reused.
 #[derive(Default)]
-pub(super) struct SentPrefixes(HashMap<usize, (u32, Weak<Vec<u8>>)>);
+pub(super) struct SentPrefixes(HashMap<usize, (u32, Weak<Prefix>)>);
 
 /// The prefixes of a stream that is being loaded, in the order of their numbers.
 #[derive(Default)]
-pub struct LoadedPrefixes(Vec<Arc<Vec<u8>>>);
+pub struct LoadedPrefixes(Vec<Arc<Prefix>>);
 
 /// The nodes that wait for compression. The first node and the last [`END_DEPTH`] never do.
 #[derive(Debug, Clone, Default)]
@@ -79,14 +76,14 @@ pub(super) struct Pending {
     nodes: usize,
     node_bytes_max: usize,
     since_ms: Option<u64>,
-    prefix: Weak<Vec<u8>>,
-    /// The nodes that have been tried with that prefix.
-    prefix_uses: usize,
+    prefixes: Prefixes,
+    /// The nodes from this key on may have a retired prefix.
+    retired_from: Option<StreamId>,
     usage: InteriorUse<StreamId>,
 }
 
 impl CompressedNode {
-    fn new(first: StreamId, node: &Node, prefix: Option<Arc<Vec<u8>>>) -> Option<Box<Self>> {
+    fn new(first: StreamId, node: &Node, prefix: Option<Arc<Prefix>>) -> Option<Box<Self>> {
         let payload = node_compression::compress(node.as_bytes(), bytes_of(&prefix))?;
         Some(Self::with_payload(first, node, &payload, prefix))
     }
@@ -95,7 +92,7 @@ impl CompressedNode {
         first: StreamId,
         node: &Node,
         payload: &[u8],
-        prefix: Option<Arc<Vec<u8>>>,
+        prefix: Option<Arc<Prefix>>,
     ) -> Box<Self> {
         let this = Self {
             // The copy has no spare capacity.
@@ -103,6 +100,7 @@ impl CompressedNode {
             prefix,
             serial: NEXT_SERIAL.fetch_add(1, Ordering::Relaxed),
             reads: ReadCount::default(),
+            is_erased: node.erased().as_bytes() == node.as_bytes(),
             last_id: node.last_id(first),
             live_ids_hash: hash_ids(node.offsets(first).map(|(_, id)| id)),
             live_count: node.live_count() as u32,
@@ -112,12 +110,21 @@ impl CompressedNode {
         Box::new(this)
     }
 
+    /// Returns `true` if a snapshot may have the payload and the prefix as they are.
+    pub(super) fn has_only_live_text(&self) -> bool {
+        self.is_erased && !self.has_retired_prefix()
+    }
+
+    fn has_retired_prefix(&self) -> bool {
+        self.prefix.as_ref().is_some_and(|it| it.is_retired())
+    }
+
     /// Returns the node for a snapshot that has already received `prefixes`.
     pub(super) fn as_part(&self, first: StreamId, prefixes: &mut SentPrefixes) -> SnapshotPart<'_> {
         let (mut new_prefix, count) = (&[][..], prefixes.0.len() as u32);
         let prefix = self.prefix.as_ref().map_or(0, |prefix| {
             let add = || {
-                new_prefix = prefix;
+                new_prefix = &prefix.bytes;
                 (count + 1, Arc::downgrade(prefix))
             };
             prefixes.0.entry(Arc::as_ptr(prefix).addr()).or_insert_with(add).0
@@ -155,7 +162,8 @@ impl CompressedNode {
 
     /// Includes a share of the prefix.
     pub(super) fn heap_bytes(&self) -> usize {
-        let share = self.prefix.as_ref().map_or(0, |it| it.capacity() / Arc::strong_count(it));
+        let share =
+            self.prefix.as_ref().map_or(0, |it| it.bytes.capacity() / Arc::strong_count(it));
         size_of::<Self>() + size_class(self.payload.len()) + share
     }
 
@@ -208,7 +216,7 @@ impl Entries {
         LoadedPrefixes(prefixes): &mut LoadedPrefixes,
     ) -> Option<usize> {
         if !new_prefix.is_empty() {
-            prefixes.push(Arc::new(new_prefix.to_vec()));
+            prefixes.push(Prefix::loaded(new_prefix));
         }
         let prefix = match prefix.checked_sub(1) {
             Some(index) => Some(prefixes.get(index as usize)?.clone()),
@@ -222,7 +230,11 @@ impl Entries {
             }
             false => NodeSlot::Resident(node),
         };
-        self.push_slot(first, slot).then_some(bytes.len())
+        self.push_slot(first, slot).then_some(())?;
+        if !prefixes.is_empty() {
+            self.pending.get_or_insert_default().retired_from = Some(StreamId::ZERO);
+        }
+        Some(bytes.len())
     }
 
     /// Must be called when a compressed node is decompressed.
@@ -232,6 +244,16 @@ impl Entries {
         {
             pending.add(first, &self.nodes[&first]);
             pending.usage.record();
+        }
+    }
+
+    /// Must be called when the node at `first` loses an entry.
+    #[inline]
+    pub(super) fn record_deletion(&mut self, first: StreamId) {
+        if let Some(pending) = &mut self.pending
+            && pending.prefixes.record_deletion(first)
+        {
+            pending.retired_from = Some(StreamId::ZERO);
         }
     }
 
@@ -252,32 +274,66 @@ impl Entries {
         self.pending.as_ref().is_some_and(|it| it.usage.has_hot())
     }
 
-    /// Returns the prefix for the node at `first`.
-    fn prefix_for(&mut self, first: StreamId) -> Option<Arc<Vec<u8>>> {
-        let pending = self.pending.as_mut()?;
-        let current = pending.prefix.upgrade();
-        pending.prefix_uses += 1;
-        if current.is_some() && pending.prefix_uses < PREFIX_NODES_MAX
-            || self.nodes.len() < PREFIX_NODES_MIN
+    /// Returns an upper bound for the size of the nodes that have not been tried.
+    #[inline]
+    fn untried_bytes(&self) -> usize {
+        let inner = self.nodes.len().saturating_sub(END_DEPTH + 1);
+        self.pending.as_ref().map_or(0, |it| it.nodes.min(inner) * it.node_bytes_max)
+    }
+
+    fn try_next_node(&mut self) {
+        let (start, end) = (self.nodes.keys().nth(1), self.nodes.keys().nth_back(END_DEPTH));
+        let (Some(pending), Some(&start), Some(&end)) = (&mut self.pending, start, end) else {
+            return;
+        };
+        let slots = self.nodes.range(pending.from.max(start)..).take_while(|it| *it.0 <= end);
+        let is_resident = |slot: &NodeSlot| matches!(slot, NodeSlot::Resident(_));
+        let found =
+            slots.enumerate().find(|(at, (_, slot))| *at == STEP_NODES || is_resident(slot));
+        let Some((_, (&first, slot))) = found else { return pending.restart(0) };
+        pending.from = first.next().expect("other nodes follow");
+        if is_resident(slot) {
+            pending.nodes = pending.nodes.min(self.nodes.len()).saturating_sub(1).max(1);
+            self.compress_node(first);
+        }
+    }
+
+    /// Moves at most one node from a retired prefix to the current one.
+    fn move_next_node(&mut self) {
+        let Some(pending) = &mut self.pending else { return };
+        let Some(from) = pending.retired_from else { return };
+        let is_retired =
+            |slot: &NodeSlot| matches!(slot, NodeSlot::Compressed(it) if it.has_retired_prefix());
+        let mut slots = self.nodes.range_mut(from..).enumerate();
+        let found = slots.find(|(at, (_, slot))| *at == STEP_NODES || is_retired(slot));
+        pending.retired_from = found.as_ref().and_then(|(_, (first, _))| first.next());
+        pending.since_ms.take_if(|_| pending.retired_from.is_none());
+        if let Some((_, (&first, slot))) = found
+            && is_retired(slot)
         {
-            return current;
+            slot.node_mut();
+            self.compress_node(first);
         }
-        let mut bytes = Vec::with_capacity(PREFIX_BYTES);
-        for (_, slot) in self.nodes.range(first..).take(END_DEPTH) {
-            let NodeSlot::Resident(node) = slot else { return current };
-            let node = node.as_bytes();
-            bytes.extend_from_slice(&node[..node.len().min(PREFIX_BYTES - bytes.len())]);
-        }
-        // Even random nodes are small after a copy of themselves.
-        node_compression::compress(&bytes, &[])?;
-        bytes.shrink_to_fit();
-        let prefix = Arc::new(bytes);
-        (pending.prefix, pending.prefix_uses) = (Arc::downgrade(&prefix), 0);
-        Some(prefix)
+    }
+
+    /// Compresses the resident node at `first`, if that saves memory.
+    fn compress_node(&mut self, first: StreamId) {
+        let Some(pending) = &mut self.pending else { return };
+        let (prefix, node) = (pending.prefixes.for_node(&self.nodes, first), &self.nodes[&first]);
+        let compressed = match (node.node(), self.is_recording()) {
+            // A rollback may need the deleted entries.
+            (node, true) => CompressedNode::new(first, &node, prefix),
+            (node, false) => CompressedNode::new(first, &node.erased(), prefix),
+        };
+        self.nodes.extend(compressed.map(|node| (first, NodeSlot::Compressed(node))));
     }
 }
 
 impl Pending {
+    fn restart(&mut self, nodes: usize) {
+        (self.from, self.nodes, self.since_ms) = (StreamId::ZERO, nodes, None);
+    }
+
     fn add(&mut self, first: StreamId, slot: &NodeSlot) {
         self.from = if self.nodes == 0 { first } else { self.from.min(first) };
         self.nodes += 1;
@@ -288,33 +344,30 @@ impl Pending {
 impl CompressibleNodes for Entries {
     #[inline]
     fn pending_bytes(&self) -> usize {
-        let inner = self.nodes.len().saturating_sub(END_DEPTH + 1);
-        self.pending.as_ref().map_or(0, |it| it.nodes.min(inner) * it.node_bytes_max)
+        // Retiring a prefix frees next to nothing.
+        self.untried_bytes() + usize::from(self.is_retiring_text())
     }
 
     fn compress_step(&mut self) {
-        let (start, end) = (self.nodes.keys().nth(1), self.nodes.keys().nth_back(END_DEPTH));
-        let (Some(pending), Some(&start), Some(&end)) = (&mut self.pending, start, end) else {
-            return;
-        };
-        let slots = self.nodes.range(pending.from.max(start)..).take_while(|it| *it.0 <= end);
-        let is_resident = |slot: &NodeSlot| matches!(slot, NodeSlot::Resident(_));
-        let found =
-            slots.enumerate().find(|(at, (_, slot))| *at == STEP_NODES || is_resident(slot));
-        let Some((_, (&first, slot))) = found else { return self.set_pending(false) };
-        pending.from = first.next().expect("other nodes follow");
-        if is_resident(slot) {
-            pending.nodes = pending.nodes.min(self.nodes.len()).saturating_sub(1).max(1);
-            let prefix = self.prefix_for(first);
-            let node = CompressedNode::new(first, &self.nodes[&first].node(), prefix);
-            self.nodes.extend(node.map(|node| (first, NodeSlot::Compressed(node))));
+        if self.untried_bytes() > 0 { self.try_next_node() } else { self.move_next_node() }
+    }
+
+    /// Leaves the retired prefixes, so that a load need not compress every node again.
+    fn compress_all(&mut self) {
+        while self.untried_bytes() > 0 {
+            self.try_next_node();
         }
+    }
+
+    #[inline]
+    fn is_retiring_text(&self) -> bool {
+        self.pending.as_ref().is_some_and(|it| it.retired_from.is_some())
     }
 
     fn set_pending(&mut self, is_pending: bool) {
         if let Some(pending) = &mut self.pending {
-            let nodes = if is_pending { self.nodes.len() } else { 0 };
-            (pending.from, pending.nodes, pending.since_ms) = (StreamId::ZERO, nodes, None);
+            pending.restart(if is_pending { self.nodes.len() } else { 0 });
+            pending.retired_from = is_pending.then_some(StreamId::ZERO);
         }
     }
 
@@ -342,6 +395,46 @@ pub(crate) fn release_node_cache() {
     CACHE.take();
 }
 
-fn bytes_of(prefix: &Option<Arc<Vec<u8>>>) -> &[u8] {
-    prefix.as_ref().map_or(&[], |bytes| bytes)
+fn bytes_of(prefix: &Option<Arc<Prefix>>) -> &[u8] {
+    prefix.as_ref().map_or(&[], |it| &it.bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stream::StreamNodeLimits;
+
+    /// Returns whether a prefix has the text: any prefix, and one that a snapshot would write.
+    fn has_text(entries: &Entries, text: &str) -> [bool; 2] {
+        let nodes = entries.nodes.values().filter_map(|slot| match slot {
+            NodeSlot::Compressed(node) => Some(node),
+            _ => None,
+        });
+        let mut nodes = nodes
+            .filter(|it| memchr::memmem::find(bytes_of(&it.prefix), text.as_bytes()).is_some());
+        [nodes.clone().next().is_some(), nodes.any(|it| it.has_only_live_text())]
+    }
+
+    #[test]
+    fn prefix_has_recurring_text_until_its_entries_are_deleted() {
+        let (mut entries, limits) =
+            (Entries::default(), StreamNodeLimits { bytes: 0, entries: 20 });
+        let owner = |n: u64| ["a tenant that leaves", "the other customer"][n as usize % 2];
+        for n in 1..2000 {
+            let value = format!("{n:x} is an order of {}", owner(n));
+            let value = if n % 500 == 7 { "a rare secret of a user" } else { &value };
+            entries.push(StreamId::new(n, 0), &[(b"event", value.as_bytes())], limits);
+        }
+        entries.compress_all();
+        assert_eq!(has_text(&entries, "rare secret"), [false; 2]);
+        assert_eq!(has_text(&entries, owner(0)), [true; 2]);
+        // The nodes that lose nothing keep the prefix.
+        (1..2000).for_each(|n| _ = (n > 400 && n % 2 == 0) && entries.remove(StreamId::new(n, 0)));
+        assert_eq!(has_text(&entries, owner(0)), [true, false]);
+        while entries.pending_bytes() > 0 {
+            entries.compress_step();
+        }
+        assert_eq!(has_text(&entries, owner(0)), [false; 2]);
+        assert_eq!(has_text(&entries, owner(1)), [true; 2]);
+    }
 }

@@ -393,6 +393,7 @@ impl Entries {
             if was_compressed {
                 self.record_changed_node(first);
             }
+            self.record_deletion(first);
             self.undo_log.record(|| UndoRecord::EntriesDeleted(first, offsets));
         }
     }
@@ -400,6 +401,7 @@ impl Entries {
     /// Removes a node. The caller updates the metadata.
     pub(super) fn remove_node(&mut self, first: StreamId) {
         let Some(node) = self.nodes.remove(&first) else { return };
+        self.record_deletion(first);
         let is_recording = self.undo_log.is_recording();
         if let Some(snapshot) = self.undo_log.snapshot_mut() {
             if !is_recording {
@@ -444,10 +446,12 @@ impl Entries {
                 UndoRecord::Metadata(metadata) => self.metadata = metadata,
                 UndoRecord::EntryAdded => {
                     let mut last = self.nodes.last_entry().expect("the added entry exists");
+                    let first = *last.key();
                     last.get_mut().node_mut().pop();
                     if last.get().node().total_count() == 0 {
                         last.remove();
                     }
+                    self.record_deletion(first);
                 }
                 UndoRecord::EntriesDeleted(first, offsets) => {
                     let slot = self.nodes.get_mut(&first).expect("the node exists");

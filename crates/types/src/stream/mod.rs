@@ -15,6 +15,7 @@ mod group;
 mod groups;
 mod id;
 mod node;
+mod prefix;
 mod producers;
 mod radix;
 mod slot;

@@ -216,7 +216,7 @@ impl NodesSnapshot {
             let saved = self.saved.keys().next().copied();
             let Some(first) = live.into_iter().chain(saved).min() else { return true };
             let mut write = |slot: &NodeSlot| match (slot, &mut self.prefixes) {
-                (NodeSlot::Compressed(node), Some(sent)) => {
+                (NodeSlot::Compressed(node), Some(sent)) if node.has_only_live_text() => {
                     self.sink.write_part(node.as_part(first, sent));
                 }
                 _ => slot.visit_part(first, &mut |part| self.sink.write_part(part)),

@@ -184,7 +184,7 @@ impl TieredNodes for Entries {
                     [summary.first_live_id, summary.last_live_id, summary.last_id, sizes, live];
                 bytes.extend(words.into_iter().flat_map(|word| word.to_bits().to_be_bytes()));
             } else {
-                slot.node().encode(&mut bytes);
+                slot.node().erased().encode(&mut bytes);
             }
             visit(record, &bytes);
         }

@@ -123,7 +123,7 @@ pub(super) fn sdslen(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
         }
         let key = found.key_bytes().len();
         let value = super::super::memory::string_len(found);
-        let bytes = found.size();
+        let bytes = found.plain_bytes(usize::MAX);
         Ok(format!(
             "key_sds_len:{key}, key_sds_avail:0, key_zmalloc: {bytes}, val_sds_len:{value}, \
              val_sds_avail:0, val_zmalloc: {bytes}"

@@ -1,6 +1,7 @@
 //! Decides when entries become compact, and when they are expanded again. `entry/compact.rs` has
 //! their layout. See `docs/internals/compact-entries.md`.
 
+mod audit_scan;
 mod pending;
 mod sweep;
 #[cfg(test)]
@@ -14,6 +15,7 @@ use tsubame_config::Config;
 use tsubame_types::codec;
 use tsubame_types::node_compression::NodeStats;
 
+pub use self::audit_scan::AuditScan;
 pub(super) use self::pending::PendingBytes;
 pub use self::sweep::{Depth, Sweep, SweepPosition, SweepStep};
 pub(super) use self::sweep::{Lap, STEP_BUCKETS};
@@ -59,8 +61,8 @@ impl Compaction {
     pub(super) fn new(config: Arc<Config>) -> Self {
         Self {
             is_forced: config.compact_all.get(),
+            dictionaries: Dictionaries::new(config.compact_all.get()),
             config,
-            dictionaries: Arc::default(),
             cgroup_bytes: AtomicU64::new(0),
             pending_total: Arc::default(),
             hot_entries: AtomicU64::new(0),
@@ -107,7 +109,7 @@ impl Compaction {
         let bytes = self.decompressed_bytes();
         let deleted = bytes.saturating_sub(self.pending_bytes());
         self.forget_decompressed(deleted.max(bytes.div_ceil(hz * u64::from(sweep::IDLE_S))));
-        self.dictionaries.tick(self.is_forced, self.memory_limit());
+        self.dictionaries.tick(self.memory_limit());
     }
 
     /// Returns the original size of all compressed values and nodes minus their compressed size.
@@ -116,7 +118,7 @@ impl Compaction {
     }
 
     pub fn compressor(&self, urgency: Urgency) -> Compressor<'_> {
-        self.dictionaries.compressor(urgency, self.is_forced)
+        self.dictionaries.compressor(urgency)
     }
 
     /// Makes a string or a small collection as small as possible. If it is in the keyspace, the
@@ -180,9 +182,7 @@ impl Keyspace<'_> {
             0 => {}
             _ if codec::looks_random(text) => entry.set_incompressible(true),
             _ => {
-                if let Some(mut compressor) =
-                    compaction.dictionaries.try_compressor(compaction.is_forced)
-                {
+                if let Some(mut compressor) = compaction.dictionaries.try_compressor() {
                     compaction.compact(entry, &mut compressor);
                 }
                 if let Some(Overflow { compression_budget }) = &mut self.effects.overflow {

@@ -86,6 +86,8 @@ pub(crate) struct Lap {
     /// One of the two has changed, so rejected values are tried again.
     retries: bool,
     retries_nodes: bool,
+    /// The generation has changed during this lap, so the next one retries too.
+    retries_again: bool,
     /// The steps for which it has stayed at this bucket, to try the nodes of its values.
     repeats: u16,
 }
@@ -172,7 +174,11 @@ impl Visitor<'_, '_> {
         db.pending.record_sweep(0);
         let generation = self.store.compaction.dictionaries.generation() as u16;
         let (old, is_compression_off) = (db.lap, !self.store.config.string_compression.get());
-        if (old.generation, old.is_compression_off) != (generation, is_compression_off) {
+        let is_under_way = (old.table, old.cursor) != (0, 0) && !old.is_compression_off;
+        if old.generation != generation && is_under_way && !is_compression_off {
+            // If each generation restarted the lap, a long one might never end.
+            db.lap = Lap { generation, retries: true, retries_again: true, ..old };
+        } else if (old.generation, old.is_compression_off) != (generation, is_compression_off) {
             let retries = !is_compression_off;
             let retries_nodes = retries && (old.retries_nodes || old.is_compression_off);
             db.lap =
@@ -224,8 +230,9 @@ impl Visitor<'_, '_> {
         let continues = usize::from(lap.table) < tables.len();
         if !continues {
             pending.end_lap(lap.left_bytes);
-            let Lap { generation, is_compression_off, .. } = *lap;
-            *lap = Lap { generation, is_compression_off, ..Lap::default() };
+            let Lap { generation, is_compression_off, retries_again: retries, .. } = *lap;
+            *lap = Lap { generation, is_compression_off, retries, ..Lap::default() };
+            self.step.needs_another_lap |= retries;
         }
         continues
     }
@@ -272,14 +279,16 @@ impl Visitor<'_, '_> {
             nodes.set_pending(true);
         }
         let (bytes, idle_ms) = (nodes.pending_bytes(), u64::from(IDLE_S) * 1000);
-        if bytes == 0 {
+        // Retiring a prefix frees too little for an urgent sweep.
+        if bytes <= usize::from(self.sweep != Sweep::Background && nodes.is_retiring_text()) {
             return false;
         } else if !self.store.compresses_nodes() {
             nodes.set_pending(false);
         } else if is_due
             || match self.sweep {
                 Sweep::Background => {
-                    bytes >= BACKLOG_BYTES_MIN && nodes.pending_for_ms(self.now_ms) >= idle_ms
+                    (bytes >= BACKLOG_BYTES_MIN || nodes.is_retiring_text())
+                        && nodes.pending_for_ms(self.now_ms) >= idle_ms
                 }
                 Sweep::Urgent { depth, .. } => {
                     depth != Depth::Unused || !nodes.is_interior_in_use(self.now_ms, idle_ms)

@@ -7,7 +7,7 @@ use tsubame_types::set::Set;
 
 use super::*;
 use crate::keyspace::{FromConfig, Obj, ValueRef};
-use crate::object::{CompressionStats, Template};
+use crate::object::{Audit, CompressionStats, Dictionary, RestoredDictionaries, Template};
 use crate::rdb::{self, Encoder, Format};
 
 fn payload(entry: &Entry) -> Vec<u8> {
@@ -58,7 +58,8 @@ fn compressed(compaction: &Compaction, text: &[u8]) -> Entry {
 }
 
 fn forced() -> Compaction {
-    Compaction { is_forced: true, ..Compaction::new(Arc::default()) }
+    let dictionaries = Dictionaries::new(true);
+    Compaction { is_forced: true, dictionaries, ..Compaction::new(Arc::default()) }
 }
 
 proptest! {
@@ -218,6 +219,73 @@ fn dictionary_follows_the_data_and_is_freed_with_its_last_value() {
     assert_eq!(payload(&old), payload(&Entry::text(b"", &record(0, 1), None)));
     drop(old);
     assert_eq!(compaction.dictionaries.stats(), CompressionStats::default());
+}
+
+fn has_text(entry: &Entry, text: &str) -> bool {
+    let dictionary = entry.parts().dictionary.expect("the value is compressed").get();
+    memchr::memmem::find(dictionary.prepared.content(), text.as_bytes()).is_some()
+}
+
+/// Audits the dictionaries with these as the only values, and moves them as a sweep would.
+fn audit_and_move(compaction: &Compaction, entries: &mut [Entry]) {
+    let mut audit = compaction.dictionaries.start_audit(0).expect("the first one is due");
+    entries.iter().for_each(|entry| _ = audit.observe(entry));
+    compaction.dictionaries.finish_audit(Some(audit), 0);
+    for entry in entries {
+        let before = payload(entry);
+        assert!(entry.has_obsolete_dictionary());
+        assert!(entry.recompress(&mut compaction.compressor(Urgency::Low)));
+        assert_eq!(payload(entry), before);
+    }
+    assert_eq!(compaction.dictionaries.stats().dictionaries, 1);
+}
+
+#[test]
+fn dictionary_is_retired_when_some_of_its_text_is_in_no_value() {
+    let compaction = forced();
+    let text = |n: usize| record(n % 2, n);
+    for n in 0..100usize {
+        Entry::text(&n.to_le_bytes(), &text(n), None)
+            .compress(&mut compaction.compressor(Urgency::Low));
+    }
+    compaction.dictionaries.train_now();
+    while compaction.dictionaries.is_training() {
+        std::thread::yield_now();
+    }
+    let mut kept = Vec::from_iter((0..50).map(|n| compressed(&compaction, &text(2 * n))));
+    assert!(has_text(&kept[0], "bank transfer"));
+    let size = kept[0].size();
+    audit_and_move(&compaction, &mut kept);
+    assert!(!has_text(&kept[0], "bank transfer") && has_text(&kept[0], "Station Road"));
+    assert!(kept[0].size() <= size + 4);
+}
+
+#[test]
+fn dictionary_of_an_earlier_version_is_replaced() {
+    let texts = Vec::from_iter((0..400).map(|n| record(n % 2, n)));
+    let old = Dictionary::new(zstd::dict::from_samples(&texts, 4096).unwrap()).unwrap();
+    let compaction = forced();
+    compaction.dictionaries.adopt(&RestoredDictionaries::new(&[old], 0));
+    let mut kept = Vec::from_iter((0..50).map(|n| compressed(&compaction, &record(0, n))));
+    assert!(has_text(&kept[0], "bank transfer"));
+    audit_and_move(&compaction, &mut kept);
+    assert!(!has_text(&kept[0], "bank transfer") && has_text(&kept[0], "Station Road"));
+}
+
+#[test]
+fn audit_omits_the_template_of_a_hash_that_waits_to_be_freed() {
+    let [kept, deleted] = ["a name of a live hash", "a name of a deleted hash"].map(|name| {
+        let compact = |key: usize| {
+            let mut entry = hash_entry(&key.to_string(), &[name]);
+            entry.compact_collection(Occasion::Created).then_some(entry)
+        };
+        (0..5000).find_map(compact).expect("names are shared")
+    });
+    let mut audit = Audit::new(Vec::new(), Template::all(), 0);
+    audit.observe(&kept);
+    let (_, templates) = audit.into_used();
+    assert!(deleted.parts().template.is_some());
+    assert!(matches!(&templates[..], [it] if it.names().ends_with(b"live hash")));
 }
 
 #[test]

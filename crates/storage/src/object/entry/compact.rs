@@ -32,7 +32,7 @@ use tsubame_types::zset::Zset;
 use super::compact_hash::{self, CompactHash};
 use super::{COMPACT, Entry, FORM, IDLE, INDIRECT, LAYOUT, MARK, OBJECT, TEXT, ValueRef};
 use crate::object::obj::{Obj, ObjType, WrongType};
-use crate::object::{Attempt, Compressor, Dictionary, Template};
+use crate::object::{Attempt, Compressor, Dictionary, PAYLOAD_BYTES_MAX, Template};
 
 /// The pending bytes of the values that have been decompressed in place. The keyspace lets it
 /// decay.
@@ -225,10 +225,20 @@ impl Entry {
     }
 
     /// Moves a compressed value to the current dictionary, unless it would grow by more than its
-    /// share of the old one. Returns `true` if it did.
+    /// share of the old one. A retired dictionary is left at any cost. Returns `true` if it did.
     pub(crate) fn recompress(&mut self, compressor: &mut Compressor<'_>) -> bool {
         let parts = self.parts();
         let Some(old) = parts.dictionary else { return false };
+        if let Some(successor) = old.get().successor() {
+            let mut payload = Vec::new();
+            let fits = successor.compress(&parts.text(), &mut payload)
+                && parts.summary.len() + payload.len() < PAYLOAD_BYTES_MAX;
+            self.replace_encoding(match fits {
+                true => self.compact_copy(parts.compressed((&successor.dictionary, &payload))),
+                false => self.expanded_copy(),
+            });
+            return true;
+        }
         let len_max = parts.payload.len() + old.get().start_move();
         let compressed = compressor.recompress(&parts.text(), len_max);
         let copy = compressed.map(|it| self.compact_copy(parts.compressed(it)));
@@ -289,7 +299,7 @@ impl Entry {
     }
 
     /// Returns what [`Entry::compress`] applies to.
-    fn uncompressed_parts(&self) -> Option<Parts<'_>> {
+    pub(crate) fn uncompressed_parts(&self) -> Option<Parts<'_>> {
         if self.is_compact() {
             return Some(self.parts()).filter(|parts| parts.options & IS_COMPRESSIBLE != 0);
         }
@@ -303,9 +313,10 @@ impl Entry {
         }
     }
 
-    /// Returns `true` for a compressed value that should move to the current dictionary.
+    /// Returns `true` for a compressed value that should move to another dictionary.
     pub(crate) fn has_obsolete_dictionary(&self) -> bool {
-        self.is_compact() && self.parts().dictionary.is_some_and(|it| it.get().is_obsolete())
+        let is_obsolete = |it: &Dictionary| it.is_obsolete() || it.successor().is_some();
+        self.is_compact() && self.parts().dictionary.is_some_and(|it| is_obsolete(it.get()))
     }
 
     /// Records whether an attempt to make the current value smaller has failed.
@@ -514,7 +525,7 @@ impl<'a> Parts<'a> {
 
     /// Returns the payload without compression.
     #[inline]
-    pub(super) fn text(self) -> Cow<'a, [u8]> {
+    pub(crate) fn text(self) -> Cow<'a, [u8]> {
         let Some(dictionary) = self.dictionary else { return self.payload.into() };
         let mut text = vec![0; codec::original_len(self.payload)];
         dictionary.get().decompress(self.payload, &mut text);

@@ -206,6 +206,11 @@ impl<'a> KeyRef<'a> {
         self.entry().size()
     }
 
+    /// See [`Entry::plain_bytes`].
+    pub fn plain_bytes(self, samples: usize) -> usize {
+        self.entry().plain_bytes(samples)
+    }
+
     pub fn duplicate(self, key: &[u8], expiry: Option<u64>) -> Entry {
         self.entry().duplicate(key, expiry)
     }

@@ -714,6 +714,23 @@ impl Entry {
         }
     }
 
+    /// Estimates the memory of the entry and its value without compaction. Unlike the actual size,
+    /// this does not depend on what other keys contain. The entry must not be a stub.
+    pub fn plain_bytes(&self, samples: usize) -> usize {
+        let (entry, key_len) = (self.expanded(), self.key_span().1);
+        let flags = self.expires_at_ms().map_or(0, |_| HAS_EXPIRY);
+        // Spare capacity would show whether the value has ever been compact.
+        match entry.value() {
+            ValueRef::Int(_) => entry.size(),
+            ValueRef::Bytes(text) if should_embed(key_len, text.len()) => {
+                embedded_size(key_len, text.len(), flags)
+            }
+            ValueRef::Bytes(text) => object_size(key_len, flags) + size_class(text.len()),
+            ValueRef::Obj(Obj::Hash(hash)) => object_size(key_len, flags) + hash.content_bytes(),
+            ValueRef::Obj(obj) => object_size(key_len, flags) + obj.heap_bytes(samples),
+        }
+    }
+
     /// Moves the entry's own allocation if that reduces fragmentation.
     pub(crate) fn defragment(&mut self, defrag: &mut Defrag) {
         // SAFETY: the entry owns the allocation, which has this layout. An `Obj` may be moved.

@@ -60,7 +60,7 @@ impl ColdSize {
             ValueRef::Obj(Obj::Stream(stream)) => stream.entries.metadata().len as usize,
             ValueRef::Obj(obj) => obj.element_count(),
         };
-        let bytes = entry.size() + entry.obj().map_or(0, |obj| obj.heap_bytes(SIZE_SAMPLES));
+        let bytes = entry.plain_bytes(SIZE_SAMPLES);
         Some(Self { len: len.try_into().ok()?, bytes: bytes.try_into().ok()? })
     }
 

@@ -1,7 +1,8 @@
 //! A stream node: up to about 100 consecutive entries in one buffer.
 //!
 //! Most entries have the same field names as the first entry of their node, and do not repeat them.
-//! A deleted entry is only marked. Its bytes are freed with the node.
+//! A deleted entry is only marked, so that a rollback can restore it. Its bytes are freed with the
+//! node, and [erased](Node::erased) from every copy that is written to a snapshot.
 //!
 //! ```text
 //! │ length │ live │ deleted │ listpack bytes │ n │ names bytes │ name 1 … name n │ entry │ entry │ …
@@ -23,6 +24,7 @@ mod rdb;
 mod tests;
 mod varint;
 
+use std::borrow::Cow;
 use std::ops::{Deref, Range};
 use std::rc::Rc;
 use std::{fmt, iter};
@@ -32,7 +34,7 @@ use tsubame_base::sys::defrag::Defrag;
 
 use self::frame::{DELETED, Frame, SAME_NAMES};
 use super::id::StreamId;
-use crate::listpack::{Encoded, Iter, Value, encoded_int_size};
+use crate::listpack::{Encoded, Iter, Value, encoded_int_size, erase};
 use crate::table::prefetch_line;
 use crate::thin::{Format, Thin};
 
@@ -201,6 +203,35 @@ impl Node {
     /// Returns the live entries. `first` is the ID under which the node is stored.
     pub fn entries(&self, first: StreamId) -> impl Iterator<Item = Entry<'_>> {
         NodeRef::Borrowed(self).entries_from(first, StreamId::ZERO)
+    }
+
+    /// Returns the encoded items of each live entry.
+    pub(super) fn live_items(&self) -> impl Iterator<Item = &[u8]> {
+        let live = self.raw_entries(self.header()).filter(|raw| !raw.frame.is_deleted());
+        live.map(|raw| raw.items)
+    }
+
+    /// Returns the node without the names and values that only deleted entries have. All sizes stay
+    /// the same, so a copy fills and trims its nodes as the original does.
+    pub(super) fn erased(&self) -> Cow<'_, Self> {
+        if self.count(Count::Deleted) == 0 {
+            return Cow::Borrowed(self);
+        }
+        let (header, mut copy, mut uses_names) = (self.header(), self.clone(), false);
+        let mut erase_items = |items: &[u8]| {
+            let at = items.as_ptr().addr() - self.as_bytes().as_ptr().addr();
+            erase(&mut copy.tail_mut(at)[..items.len()]);
+        };
+        for RawEntry { frame, items, .. } in self.raw_entries(header) {
+            match frame.is_deleted() {
+                true => erase_items(items),
+                false => uses_names |= !frame.has_own_names(),
+            }
+        }
+        if !uses_names {
+            erase_items(header.names);
+        }
+        Cow::Owned(copy)
     }
 
     /// Returns the ID of the last entry, even if it is marked as deleted.

@@ -69,7 +69,12 @@ impl Node {
         last.and_then(|_| Self::finish(node, [counts[0], counts[1], listpack_bytes]))
     }
 
+    /// Returns the listpack, in which the deleted entries are [erased](Node::erased).
     pub fn to_listpack(&self) -> Vec<u8> {
+        self.erased().encode_listpack()
+    }
+
+    fn encode_listpack(&self) -> Vec<u8> {
         let header = self.header();
         let mut pack = Builder::with_capacity(self.listpack_bytes());
         for count in [self.live_count(), self.count(Count::Deleted), header.fields] {

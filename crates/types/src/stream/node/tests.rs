@@ -42,8 +42,29 @@ fn uniform_node(count: u64) -> Node {
 
 #[test]
 fn listpack_has_the_rdb_layout() {
-    let pack: Listpack = "1 1 1 a 0  3 0 0 x 4  0 300 -9 2 b y c 7 8".split_whitespace().collect();
-    assert_eq!(mixed_node().to_listpack(), pack.as_bytes());
+    let items = "1 1 1 \0 0  3 0 0 \0 4  0 300 -9 2 b y c 7 8";
+    assert_eq!(
+        mixed_node().to_listpack(),
+        Listpack::from_iter(items.split_whitespace()).as_bytes()
+    );
+}
+
+#[test]
+fn listpack_depends_only_on_the_sizes_of_deleted_values() {
+    let listpack = |digit: &str| {
+        let values = [1, 2, 3, 4, 6, 9, 18, 40, 400, 5000].map(|len| digit.repeat(len));
+        let fields = values.each_ref().map(|value| (&b"name"[..], value.as_bytes()));
+        let mut node = Node::new(&fields);
+        node.push(FIRST, FIRST, &fields);
+        node.push(FIRST, StreamId::new(305, 0), &[(b"name", &b"kept"[..]); 10]);
+        node.delete(&[node.find(FIRST, FIRST).expect("the entry was added")]);
+        let loaded = Node::from_listpack(FIRST, &node.to_listpack()).expect("it is valid");
+        assert_eq!(loaded.listpack_bytes(), node.listpack_bytes());
+        let entry = loaded.entries(FIRST).next().expect("one is live");
+        assert!(entry.fields().all(|(name, value)| name == b"name"[..] && value == b"kept"[..]));
+        node.to_listpack()
+    };
+    assert_eq!(listpack("5"), listpack("7"));
 }
 
 #[test]
