@@ -38,7 +38,7 @@ use super::{Persistence, aof, journal};
 use crate::server::{RejectReason, Server};
 
 /// Its version also covers the formats of records and of references to them.
-const MAGIC: &[u8] = b"Tsubame checkpoint, version 4\n";
+const MAGIC: &[u8] = b"Tsubame checkpoint, version 5\n";
 
 /// The fingerprint includes this many bytes from each end of a file.
 const SAMPLE_BYTES: u64 = 64 << 10;

@@ -87,7 +87,7 @@ impl Appender {
         let mut buffer = AlignedBuffer::new(len.next_multiple_of(PAGE_BYTES), PAGE_BYTES);
         for ((key, value), location) in records.iter().zip(&locations[first..]) {
             let out = &mut buffer[(location.offset() - offset) as usize..];
-            record::encode(out, key, value, log.seed(block, location.offset()));
+            record::encode(out, key, value, log.cipher(block, location.offset()));
         }
         if let Err(error) = log.device.write_at(&buffer, offset) {
             // The fault may be in this part of the device. Counting the rest of the block as used

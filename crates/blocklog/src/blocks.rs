@@ -16,7 +16,8 @@ pub(crate) const OPEN: u64 = 1 << 63;
 #[derive(Debug, Default)]
 struct Block {
     references: AtomicU64,
-    /// The random part of the checksum seed. It changes whenever the block is opened.
+    /// The nonce of its records, and a part of their checksum seed. It is random, and changes
+    /// whenever the block is opened.
     generation: AtomicU64,
     /// The length of the written part. It is final once the block is not open.
     used_bytes: AtomicU32,

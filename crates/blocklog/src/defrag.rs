@@ -132,22 +132,22 @@ impl Defragmenter {
         let (log, block_offset) = (&*self.log, self.log.block_offset(block));
         let mut bytes = AlignedBuffer::new(log.blocks.used_bytes(block), PAGE_BYTES);
         log.device.read_at(&mut bytes, block_offset).map_err(DefragError::Read)?;
-        let (mut found, mut values, mut at) = (Vec::new(), Vec::new(), 0);
-        let mut is_damaged = false;
-        while at < bytes.len() {
-            let (offset, rest) = (block_offset + at as u64, &bytes[at..]);
+        let (mut found, mut values, mut rest) = (Vec::new(), Vec::new(), &mut bytes[..]);
+        let (mut offset, mut is_damaged) = (block_offset, false);
+        while !rest.is_empty() {
+            let parts = record::decode(rest, log.cipher(block, offset));
             // Padding and damage are skipped in small steps, until a checksum matches again.
-            let Some(parts) = record::decode(rest, log.seed(block, offset)) else {
+            let size = parts.as_ref().map_or(RECORD_ALIGNMENT, record::Parts::size);
+            let passed = &*rest.split_off_mut(..size).expect("the block ends with a whole page");
+            if let Some(parts) = parts {
+                found.push((&passed[parts.key], Location::new(offset, size)));
+                values.push(&passed[parts.value]);
+            } else {
                 // Padding consists of zeros, and never starts a page.
-                is_damaged |= at.is_multiple_of(PAGE_BYTES)
-                    || rest[..RECORD_ALIGNMENT] != [0; RECORD_ALIGNMENT];
-                at += RECORD_ALIGNMENT;
-                continue;
-            };
-            let location = Location::new(offset, parts.size());
-            found.push((&rest[parts.key], location));
-            values.push(&rest[parts.value]);
-            at += location.size();
+                is_damaged |=
+                    offset.is_multiple_of(PAGE_BYTES as u64) || passed != [0; RECORD_ALIGNMENT];
+            }
+            offset += size as u64;
         }
         let (mut live, mut records) = (Vec::new(), Vec::new());
         for ((record, value), is_live) in found.iter().zip(values).zip(index.contains(&found)) {

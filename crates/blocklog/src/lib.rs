@@ -12,6 +12,7 @@
 mod append;
 mod blocks;
 mod buffer;
+mod cipher;
 mod defrag;
 pub mod device;
 mod log;

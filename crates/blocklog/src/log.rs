@@ -8,9 +8,11 @@ use parking_lot::RwLock;
 
 use crate::append::RESERVED_BLOCKS;
 use crate::blocks::{Blocks, PIN};
+use crate::cipher::{Cipher, Key};
 use crate::defrag::FREE_BLOCKS_MIN;
 use crate::device::{Device, PAGE_BYTES};
 use crate::record::{DEVICE_BYTES_MAX, HEADER_BYTES};
+use crate::seal::SealedState;
 use crate::superblock::{self, RESERVED_BYTES};
 use crate::{Location, PinnedRecord, RestoredBlocks};
 
@@ -48,6 +50,7 @@ pub struct BlockLog {
     pub(crate) device: Arc<dyn Device>,
     pub(crate) blocks: Blocks,
     pub(crate) block_bytes: usize,
+    pub(crate) key: Key,
     /// Shared by the appends, and taken exclusively to seal the log.
     pub(crate) writes: RwLock<()>,
     /// A [`RestoredBlocks`] exists, so the live bytes of the blocks are not known yet.
@@ -85,17 +88,25 @@ impl BlockLog {
         }
         let seal_id = superblock::read(&*device)?.ok_or(OpenError::ForeignData)?;
         let count = (bytes - RESERVED_BYTES) / block_bytes as u64;
-        let is_complete = device.size()? >= size_for(count);
+        let old_size = device.size()?;
+        let sealed = SealedState::parse(state, [seal_id, block_bytes as u64, count]);
+        let sealed = sealed.filter(|_| old_size >= size_for(count));
         if seal_id != 0 {
             // Allocating may truncate the file.
             superblock::write(&*device, 0)?;
         }
         device.allocate(size_for(count))?;
         superblock::write(&*device, 0)?;
+        if sealed.is_none() && old_size > RESERVED_BYTES {
+            // This empties a file, whose records an earlier version may have left unencrypted.
+            device.allocate(RESERVED_BYTES)?;
+            device.allocate(size_for(count))?;
+        }
         let blocks = Blocks::new(count as u32);
         let (writes, is_restoring) = (RwLock::new(()), AtomicBool::new(false));
-        let log = Arc::new(Self { device, blocks, block_bytes, writes, is_restoring });
-        let restored = is_complete.then(|| log.restore(seal_id, state)).flatten();
+        let key = sealed.as_ref().map_or_else(rand::random, |it| it.key);
+        let log = Arc::new(Self { device, blocks, block_bytes, key, writes, is_restoring });
+        let restored = sealed.map(|it| log.restore(&it));
         Ok((log, restored))
     }
 
@@ -149,8 +160,8 @@ impl BlockLog {
         RESERVED_BYTES + u64::from(block) * self.block_bytes as u64
     }
 
-    /// Returns the checksum seed of a record in a block that is in use.
-    pub(crate) fn seed(&self, block: u32, offset: u64) -> u64 {
-        self.blocks.generation(block).wrapping_add(offset)
+    /// Returns the cipher of a record in a block that is in use.
+    pub(crate) fn cipher(&self, block: u32, offset: u64) -> Cipher<'_> {
+        Cipher { key: &self.key, generation: self.blocks.generation(block), offset }
     }
 }

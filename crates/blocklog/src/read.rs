@@ -76,11 +76,15 @@ impl PinnedRecord {
         (self.location.offset() % self.log.device.read_alignment() as u64) as usize
     }
 
-    fn verify(&self, buffer: AlignedBuffer, result: io::Result<()>) -> Result<Record, ReadError> {
+    fn verify(
+        &self,
+        mut buffer: AlignedBuffer,
+        result: io::Result<()>,
+    ) -> Result<Record, ReadError> {
         let (offset, start) = (self.location.offset(), self.start_in_sector());
         result.map_err(|error| ReadError::Io { offset, error })?;
-        let seed = self.log.seed(self.log.block_of(self.location), offset);
-        let parts = record::decode(&buffer[start..][..self.location.size()], seed);
+        let cipher = self.log.cipher(self.log.block_of(self.location), offset);
+        let parts = record::decode(&mut buffer[start..][..self.location.size()], cipher);
         Ok(Record { parts: parts.ok_or(ReadError::Corrupt { offset })?, buffer, start })
     }
 }

@@ -6,6 +6,8 @@
 //! └──────────────┴─────────────┴───────────────┴─────┴───────┴──────────────────┘
 //! ```
 //!
+//! The key and the value are [encrypted](crate::cipher).
+//!
 //! The checksum is XXH3 of the lengths, the key and the value. Its seed is derived from the offset
 //! of the record and from a random number that changes whenever the block is reused. A lost or
 //! misdirected write therefore cannot make an old record pass for the current one.
@@ -13,6 +15,8 @@
 use std::ops::Range;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::cipher::Cipher;
 
 /// Records start at multiples of this.
 pub(crate) const RECORD_ALIGNMENT: usize = 16;
@@ -76,24 +80,27 @@ pub(crate) fn size(key: &[u8], value: &[u8]) -> usize {
 }
 
 /// Writes a record to the start of `out`, which holds zeros.
-pub(crate) fn encode(out: &mut [u8], key: &[u8], value: &[u8], seed: u64) {
+pub(crate) fn encode(out: &mut [u8], key: &[u8], value: &[u8], cipher: Cipher<'_>) {
     let (value_start, end) = (HEADER_BYTES + key.len(), HEADER_BYTES + key.len() + value.len());
     out[8..12].copy_from_slice(&(key.len() as u32).to_le_bytes());
     out[12..16].copy_from_slice(&(value.len() as u32).to_le_bytes());
     out[HEADER_BYTES..value_start].copy_from_slice(key);
     out[value_start..end].copy_from_slice(value);
-    let checksum = xxh3_64_with_seed(&out[CHECKSUM_BYTES..end], seed);
+    cipher.apply(&mut out[HEADER_BYTES..end]);
+    let checksum = xxh3_64_with_seed(&out[CHECKSUM_BYTES..end], cipher.seed());
     out[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Returns the parts of the record at the start of `bytes`, or `None` if there is no valid one.
-pub(crate) fn decode(bytes: &[u8], seed: u64) -> Option<Parts> {
+/// Decrypts the record at the start of `bytes`, and returns its parts. Returns `None` and changes
+/// nothing if there is no valid one.
+pub(crate) fn decode(bytes: &mut [u8], cipher: Cipher<'_>) -> Option<Parts> {
     let length = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
     let value_start = HEADER_BYTES.checked_add(length(8)?)?;
     let end = value_start.checked_add(length(12)?)?;
-    let checksum = xxh3_64_with_seed(bytes.get(CHECKSUM_BYTES..end)?, seed);
-    (bytes[..CHECKSUM_BYTES] == checksum.to_le_bytes())
-        .then_some(Parts { key: HEADER_BYTES..value_start, value: value_start..end })
+    let checksum = xxh3_64_with_seed(bytes.get(CHECKSUM_BYTES..end)?, cipher.seed());
+    (bytes[..CHECKSUM_BYTES] == checksum.to_le_bytes()).then_some(())?;
+    cipher.apply(&mut bytes[HEADER_BYTES..end]);
+    Some(Parts { key: HEADER_BYTES..value_start, value: value_start..end })
 }
 
 #[cfg(test)]
@@ -109,15 +116,17 @@ mod tests {
 
     #[test]
     fn every_bit_flip_truncation_and_other_seed_is_detected() {
-        let mut bytes = [0; 32];
-        encode(&mut bytes, b"a key", b"a value too", 7);
-        assert_eq!(&bytes[decode(&bytes, 7).expect("a record").value], b"a value too");
-        assert!(decode(&bytes, 8).is_none());
+        let (mut bytes, cipher) = ([0; 32], Cipher { key: &[1; 32], generation: 7, offset: 16 });
+        encode(&mut bytes, b"a key", b"a value too", cipher);
+        assert!(decode(&mut bytes, Cipher { generation: 8, ..cipher }).is_none());
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes;
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode(&flipped, 7).is_none(), "bit {bit}");
-            assert!(decode(&bytes[..bit / 8], 7).is_none());
+            assert!(decode(&mut flipped, cipher).is_none(), "bit {bit}");
+            assert!(decode(&mut bytes[..bit / 8], cipher).is_none());
         }
+        assert!(!bytes.ends_with(b"a value too"));
+        let parts = decode(&mut bytes, cipher).expect("a record");
+        assert_eq!(&bytes[parts.value], b"a value too");
     }
 }

@@ -5,7 +5,7 @@
 //! the ID before any other write, so a state is accepted at most once.
 //!
 //! ```text
-//! state = ID, block size, block count, (generation, used bytes) for each block     all u64, LE
+//! state = key, ID, block size, block count, (generation, used bytes) for each block     u64, LE
 //! ```
 
 use std::io;
@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::blocks::PIN;
+use crate::cipher::Key;
 use crate::superblock::{self, RESERVED_BYTES};
 use crate::{BlockLog, Location};
 
@@ -28,6 +29,27 @@ pub struct RestoredBlocks {
     used_bytes: Vec<usize>,
 }
 
+/// A valid result of [`BlockLog::seal`].
+pub(crate) struct SealedState {
+    pub(crate) key: Key,
+    blocks: Vec<[u64; 2]>,
+}
+
+impl SealedState {
+    /// Returns `None` unless `state` belongs to the seal with this ID, block size and block count.
+    pub(crate) fn parse(state: &[u8], [id, block_bytes, count]: [u64; 3]) -> Option<Self> {
+        let (key, state) = state.split_first_chunk()?;
+        let words: Vec<u64> = state.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+        let (blocks, _) = words.strip_prefix(&[id, block_bytes, count])?.as_chunks();
+        let is_valid = id != 0
+            && blocks.len() as u64 == count
+            && blocks.iter().all(|[_, used_bytes]| *used_bytes <= block_bytes)
+            // Defragmentation needs a free block.
+            && blocks.iter().any(|[_, used_bytes]| *used_bytes == 0);
+        is_valid.then(|| Self { key: *key, blocks: blocks.to_vec() })
+    }
+}
+
 impl BlockLog {
     /// Makes the records durable, and returns the state for [`BlockLog::reopen`]. Every later
     /// append blocks forever, so the process must be about to exit.
@@ -39,29 +61,21 @@ impl BlockLog {
         superblock::write(&*self.device, id)?;
         let mut words = vec![id, self.block_bytes as u64, self.blocks.count().into()];
         for block in 0..self.blocks.count() {
-            let has_records = self.blocks.live_bytes(block) > 0;
-            let used_bytes = if has_records { self.blocks.used_bytes(block) } else { 0 };
-            words.extend([self.blocks.generation(block), used_bytes as u64]);
+            // Without its generation, a free block cannot be decrypted.
+            words.extend(match self.blocks.live_bytes(block) {
+                0 => [0, 0],
+                _ => [self.blocks.generation(block), self.blocks.used_bytes(block) as u64],
+            });
         }
-        Ok(words.into_iter().flat_map(u64::to_le_bytes).collect())
+        Ok(self.key.into_iter().chain(words.into_iter().flat_map(u64::to_le_bytes)).collect())
     }
 
-    /// Restores the blocks of a new log, if `state` belongs to the seal with this ID.
-    pub(crate) fn restore(self: &Arc<Self>, id: u64, state: &[u8]) -> Option<RestoredBlocks> {
-        let words: Vec<u64> = state.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
-        let (block_bytes, count) = (self.block_bytes as u64, self.blocks.count());
-        let (blocks, _) = words.strip_prefix(&[id, block_bytes, count.into()])?.as_chunks();
-        let is_valid = id != 0
-            && blocks.len() == count as usize
-            && blocks.iter().all(|[_, used_bytes]| *used_bytes <= block_bytes)
-            // Defragmentation needs a free block.
-            && blocks.iter().any(|[_, used_bytes]| *used_bytes == 0);
-        is_valid.then(|| {
-            self.is_restoring.store(true, Ordering::Relaxed);
-            self.blocks.restore(blocks);
-            let used_bytes = blocks.iter().map(|[_, used_bytes]| *used_bytes as usize).collect();
-            RestoredBlocks { log: self.clone(), used_bytes }
-        })
+    /// Restores the blocks of a new log.
+    pub(crate) fn restore(self: &Arc<Self>, state: &SealedState) -> RestoredBlocks {
+        self.is_restoring.store(true, Ordering::Relaxed);
+        self.blocks.restore(&state.blocks);
+        let used_bytes = state.blocks.iter().map(|[_, used_bytes]| *used_bytes as usize).collect();
+        RestoredBlocks { log: self.clone(), used_bytes }
     }
 }
 

@@ -289,6 +289,10 @@ fn tiered_storage_starts_with_an_old_device_and_an_unusable_checkpoint() {
         start_tiered(&mut server);
         assert!(full_log(&server).contains("Ignoring the tiered storage checkpoint"));
         assert_recorded_replies(&server, &fixture);
+        let device = fs::read(server.dir().join("values.tier")).expect("the file exists");
+        let parts = fs::read(fixture.join("device-parts")).expect("the file exists");
+        let old_text = parts.windows(64).rfind(|it| it.iter().all(u8::is_ascii_graphic));
+        assert_eq!(memchr::memmem::find(&device, old_text.expect("a value is there")), None);
         let id = "dump.rdb.archive-id";
         assert_eq!(read(&server.dir().join(id)), read(&fixture.join(id)));
     }

@@ -71,6 +71,25 @@ fn restart_keeps_the_values_on_the_device() {
 }
 
 #[test]
+fn device_and_checkpoint_have_no_text_of_deleted_values() {
+    let (mut server, options) = start_filled(RDB);
+    let (secret, client) = ("a_deleted_secret", &mut server.client());
+    let text = secret.repeat(100);
+    let lines =
+        [format!("XADD events 1 kept {}", "x".repeat(500)), format!("XADD events 2 f {text}")];
+    run_all(client, &[&format!("SET {secret} {text}"), &lines[0], &lines[1]]);
+    fill(&server, "later", 0..KEYS, 0);
+    run_all(client, &[&format!("DEL {secret}"), "XDEL events 2"]);
+    stop(&mut server, "SHUTDOWN");
+    for name in ["tier", CHECKPOINT] {
+        let bytes = std::fs::read(server.dir().join(name)).expect("the file exists");
+        assert_eq!(memchr::memmem::find(&bytes, secret.as_bytes()), None, "{name}");
+    }
+    assert!(starts_from_checkpoint(&mut server, &options));
+    assert_values(&mut server.client(), "later", 0..KEYS, 0);
+}
+
+#[test]
 fn crash_after_a_restart_loads_the_standard_files() {
     let (mut server, options) = start_filled(AOF);
     stop(&mut server, "SHUTDOWN");
