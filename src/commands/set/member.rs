@@ -172,8 +172,9 @@ fn remove_members(
 }
 
 fn scard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let key = cx.ks.key(args.at(1));
-    let len = cx.ks.read_len(&key, ObjType::Set, |found| found.typed().map(Set::len))?;
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
+    let count = |set: &Set| set.live(expiry_cutoff_ms).count();
+    let len = cx.ks.read_len(&key, ObjType::Set, |found| found.typed().map(count))?;
     cx.reply.len_int(len);
     Ok(())
 }

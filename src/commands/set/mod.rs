@@ -1,8 +1,7 @@
 //! Set commands.
 //!
-//! All of them treat an expired member as missing, except that SCARD counts it until it has been
-//! deleted. A write first deletes the expired members on which it depends, so that it has the same
-//! effect on a replica.
+//! All of them treat an expired member as missing. A write first deletes the expired members on
+//! which it depends, so that it has the same effect on a replica.
 
 mod addex;
 mod algebra;

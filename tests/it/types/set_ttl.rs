@@ -59,7 +59,8 @@ fn expired_members_are_hidden_until_they_are_deleted() {
         client,
         &[
             ("DEBUG DIGEST-VALUE s", &digest),
-            ("SCARD s", ":201"),
+            ("SCARD s", ":1"),
+            ("SCARD gone", ":0"),
             ("SISMEMBER s 2", ":0"),
             ("SMISMEMBER s 1 2", "[:1, :0]"),
             ("STTL s MEMBERS 1 2", "[:-2]"),
