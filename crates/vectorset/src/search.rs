@@ -110,7 +110,8 @@ impl VectorSet {
         expansions.saturating_mul(self.graph.capacity(0) / 2).min(self.len())
     }
 
-    fn is_scanned(&self, query: &Query<'_>) -> bool {
+    /// Returns `true` if a search compares the target with every element.
+    pub fn is_scanned(&self, query: &Query<'_>) -> bool {
         let expansions = query.candidates().min(query.effort());
         query.is_exact || self.len() <= expansions.saturating_mul(SCAN_FACTOR)
     }
@@ -128,11 +129,17 @@ impl VectorSet {
             let walk = Walk { graph, vectors, target, ef, expansions_max, skips_equal: false };
             return walk.search(walk.descend_to(0), 0, accept).0;
         }
-        let mut nearest = Nearest::new(query.count.max(1));
+        let (mut nearest, mut found) = (Nearest::new(query.count.max(1)), 0);
         for id in 0..graph.len() {
+            // Until there are enough results, every element is tested, and few may need a distance.
+            let is_tested = found < query.count;
+            if is_tested && !accept(id) {
+                continue;
+            }
             let candidate = Candidate::new(target.distance(vectors.get(id)), id);
-            if nearest.has_room_for(candidate) && accept(id) {
+            if nearest.has_room_for(candidate) && (is_tested || accept(id)) {
                 nearest.push(candidate);
+                found += 1;
             }
         }
         nearest.into_sorted()

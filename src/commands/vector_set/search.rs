@@ -24,7 +24,7 @@ const QUOTED_BYTES_MAX: usize = 128;
 static VSIM: CommandSpec = CommandSpec {
     name: "vsim",
     summary: "Returns the elements of a vector set that are most similar to a vector or an element.",
-    complexity: "O(log(N)) where N is the number of elements, or O(N) with TRUTH.",
+    complexity: "O(log(N)) where N is the number of elements, or O(N) with TRUTH or a selective FILTER.",
     arity: Arity::AtLeast(4),
     args: &[
         KEY,
@@ -74,13 +74,22 @@ fn vsim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         check_finite(&target)?;
     }
     // The estimate assumes attributes of average size, so the filter also counts its actual work.
-    let budget =
-        if cx.can_offload { Budget::with_steps(OFFLOAD_THRESHOLD) } else { set.filter_budget() };
-    let mut matches =
-        set.search(&target, &query, budget).map_err(|error| match cx.can_offload {
+    let can_offload = cx.can_offload;
+    let search = |query: &Query<'_>| {
+        let budget =
+            if can_offload { Budget::with_steps(OFFLOAD_THRESHOLD) } else { set.filter_budget() };
+        set.search(&target, query, budget).map_err(|error| match can_offload {
             true => Stop::Offload.into(),
             false => CommandError::text(error.to_string()),
-        })?;
+        })
+    };
+    let mut matches = search(&query)?;
+    // Few elements pass the filter, and the client has not limited the effort to find them.
+    if matches.len() < query.count && options.filter_ef.is_none() && !set.is_scanned(&query) {
+        let query = Query { is_exact: true, ..query };
+        offload_if_expensive(set.search_steps(&query), can_offload)?;
+        matches = search(&query)?;
+    }
     if let Some(epsilon) = options.epsilon {
         matches.retain(|it| f64::from(it.distance) / 2.0 <= epsilon);
     }

@@ -23,6 +23,22 @@ fn add(client: &mut Client, numbers: std::ops::Range<u32>, phase: f32) {
 }
 
 #[test]
+fn selective_filter_finds_every_match_unless_its_effort_is_limited() {
+    let server = Server::start(&[]);
+    let client = &mut server.client();
+    add(client, 0..3000, 0.0);
+    for n in (0..3000).step_by(1000) {
+        assert_eq!(call(client, &format!(r#"VSETATTR k {n} {{"rare":1}}"#)), ":1");
+    }
+    for element in 1..20 {
+        let query = format!("VSIM k ELE {element} COUNT 3 EF 10 FILTER .rare");
+        assert_eq!(call(client, &query), call(client, &format!("{query} TRUTH")));
+    }
+    let query = "VSIM k ELE 1 COUNT 3 EF 10 FILTER .rare";
+    assert_ne!(call(client, &format!("{query} FILTER-EF 1")), call(client, query));
+}
+
+#[test]
 fn dump_payloads_cross_with_redis() {
     let server = Server::start(&["--enable-debug-command", "yes"]);
     let (client, payload) = (&mut server.client(), hex::decode(PEER_PAYLOAD).expect("it is hex"));
