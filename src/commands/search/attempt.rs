@@ -284,6 +284,12 @@ impl<'a> Attempt<'a> {
         Ok(self.catalog()?.indexes().cloned().collect())
     }
 
+    /// Checks that the user may read every key with one of these prefixes, in the database of the
+    /// indexes.
+    pub(super) fn check_prefixes(&self, args: &Args<'_>, prefixes: &[Name]) -> CommandResult {
+        check_access(self.server, (self.user, args), prefixes, false)
+    }
+
     /// Returns the catalog that the running transaction sees. In a cluster it first asks the other
     /// primaries, if they can be reached.
     pub(super) fn catalog(&mut self) -> Result<Arc<Catalog>, CommandError> {
@@ -338,7 +344,7 @@ impl<'a> Attempt<'a> {
         let found = self.server.search.catalog().get(name).cloned();
         let is_deleted = self.flushed_catalog()?.is_some_and(|it| it.get(name).is_none());
         let (Some(index), false) = (found, is_deleted) else { return Ok(None) };
-        check_access(self.server, (self.user, args), &index.definition().prefixes, false)?;
+        self.check_prefixes(args, &index.definition().prefixes)?;
         index.touch();
         Ok(Some(index))
     }

@@ -622,6 +622,12 @@ impl Edit<'_, '_> {
     pub(super) fn check(&self, args: &Args<'_>, index: &Index, writes: bool) -> CommandResult {
         self.origin.check(self.server, args, index, writes)
     }
+
+    /// Checks that the user may use the database of the indexes.
+    pub(super) fn check_database(&self, args: &Args<'_>) -> CommandResult {
+        let Origin::Client(user) = self.origin else { return Ok(()) };
+        check_access(self.server, (user.as_ref(), args), &[], true)
+    }
 }
 
 impl Origin {

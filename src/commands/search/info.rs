@@ -29,7 +29,6 @@ static LIST: CommandSpec = CommandSpec {
     summary: "Returns the names of all search indexes.",
     complexity: "O(N) where N is the number of indexes.",
     arity: Arity::Exactly(1),
-    // It reveals the indexes of all users.
     acl: READ.acl.union(Acl::ADMIN),
     run: Run::Manual(|cx, args| attempt::run(cx, args, list)),
     ..READ
@@ -72,8 +71,9 @@ static TAGVALS: CommandSpec = CommandSpec {
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&ALIASLIST, &INFO, &LIST, &TAGVALS];
 
-fn list(attempt: &mut Attempt<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let indexes = attempt.indexes()?;
+fn list(attempt: &mut Attempt<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let mut indexes = attempt.indexes()?;
+    indexes.retain(|index| attempt.check_prefixes(args, &index.definition().prefixes).is_ok());
     reply.set(indexes.len());
     indexes.iter().for_each(|index| write_name(reply, &index.name));
     Ok(())

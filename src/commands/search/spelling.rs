@@ -173,6 +173,7 @@ fn write_misspellings(reply: &mut Reply<'_>, found: &[Misspelling]) {
 }
 
 fn change_dictionary(edit: &mut Edit<'_, '_>, args: &Args<'_>, adds: bool) -> CommandResult {
+    edit.check_database(args)?;
     let words: Vec<&[u8]> = args.from(2).iter().collect();
     edit.count = Some(edit.catalog.change_dictionary(args.at(1), &words, adds)?);
     Ok(())
@@ -183,6 +184,7 @@ fn dump_dictionary(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
+    attempt.check_prefixes(args, &[])?;
     let dictionary = attempt.catalog()?.dictionary(args.at(1));
     let lens = dictionary.iter().map(|word| DUMPED_WORD_BYTES + word.len());
     if lens.take(WORKER_DUMP_BYTES_MAX / DUMPED_WORD_BYTES + 1).sum::<usize>()

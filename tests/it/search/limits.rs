@@ -319,6 +319,23 @@ fn index_counts_towards_maxmemory_and_loses_evicted_keys() {
 }
 
 #[test]
+fn user_sees_only_its_indexes_and_needs_database_0_for_dictionaries() {
+    let server = start(&[]);
+    let admin = &mut server.client();
+    run(admin, &[CREATE, "FT.CREATE other PREFIX 1 other: SCHEMA g TAG", "FT.DICTADD d word"]);
+    for (rules, db, indexes) in [("~d:*", 0, "[+i]"), ("~* db=2", 2, "[]")] {
+        run(admin, &[&format!("ACL SETUSER u reset on nopass +@all {rules}")]);
+        let client = &mut server.client();
+        run(client, &["AUTH u any", &format!("SELECT {db}")]);
+        assert_eq!(call(client, "FT._LIST"), indexes);
+        for line in ["FT.DICTDUMP d", "FT.DICTADD d new", "FT.DICTDEL d new"] {
+            assert_eq!(call(client, line).starts_with("-NOPERM"), db != 0, "{line} with {rules}");
+        }
+    }
+    assert_eq!(call(admin, "FT.DICTDUMP d"), r#"["word"]"#);
+}
+
+#[test]
 fn user_needs_every_key_that_an_index_can_cover() {
     let server = start(&[]);
     let admin = &mut server.client();
