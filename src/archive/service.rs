@@ -64,7 +64,7 @@ pub fn start(server: &Arc<Server>, has_checkpoint: bool) -> Result<(), StartErro
     }
     let Some((store, tier)) = open_store(config)?.zip(tier) else { return Ok(()) };
     let path = id_path(config);
-    let node_id = load_node_id(&path).map_err(|error| StartError::IdFile {
+    let node_id = load_node_id(&path, has_checkpoint).map_err(|error| StartError::IdFile {
         path: path.display().to_string(),
         cause: error_text(&error),
     })?;

@@ -264,6 +264,27 @@ fn checkpoint_keeps_the_segments_and_a_crash_leaves_none_behind() {
 }
 
 #[test]
+fn server_with_a_copied_directory_uses_its_own_part_of_the_archive() {
+    let storage = Storage::directory();
+    let (mut original, mut copy) = (start(&storage, &[]), start_plain());
+    let id = |server: &Server| std::fs::read(server.dir().join("dump.rdb.archive-id")).ok();
+    let original_id = id(&original);
+    copy.kill();
+    for name in ["dump.rdb.archive-id", "dump.rdb.archive-origin"] {
+        std::fs::copy(original.dir().join(name), copy.dir().join(name)).expect("the file exists");
+    }
+    copy.start_again(&options(&storage, &[]));
+    let copy_id = id(&copy);
+    assert_ne!(copy_id, original_id);
+    for server in [&mut original, &mut copy] {
+        server.kill();
+        server.start_again(&options(&storage, &[]));
+    }
+    assert_eq!([id(&original), id(&copy)], [original_id, copy_id]);
+}
+
+/// The ID looks like the original, as after a copy of the whole disk.
+#[test]
 fn server_with_a_copied_directory_keeps_the_segments_of_the_original() {
     let storage = Storage::directory();
     let (original, plain, mut copy) = (&start(&storage, &[]), &start_plain(), start_plain());
