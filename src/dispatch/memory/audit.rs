@@ -16,14 +16,14 @@ use crate::server::command::Stop;
 pub fn run_audit(
     server: &Server,
     scan: AuditScan,
-    is_cut_short: impl Fn() -> bool + Send + 'static,
+    is_cut_short: impl Fn(&AuditScan) -> bool + Send + 'static,
 ) -> Option<(AuditScan, u64)> {
     let (sender, receiver) = oneshot::channel();
     let (mut state, mut work_us) = (Some((scan, sender)), 0);
     let task = Task::background(move |executor| {
         let (server, started) = (executor.server.clone(), executor.ticks());
         let (store, (scan, _)) = (&server.engine.store, state.as_mut().expect("it has not ended"));
-        while let Some(shard) = scan.next_shard(store).filter(|_| !is_cut_short()) {
+        while let Some(shard) = scan.next_shard(store).filter(|_| !is_cut_short(scan)) {
             if !ShardWalk::new(vec![shard]).step(executor, |shard| scan.advance(store, shard)) {
                 return TaskProgress::Stopped(Stop::Retry);
             }
@@ -56,7 +56,7 @@ pub(super) fn start_due_audit(server: &Arc<Server>) {
 }
 
 fn retire_dictionaries(server: &Server, audit: Audit) {
-    if let Some((scan, work_ms)) = run_audit(server, AuditScan::new(audit, None), || false) {
+    if let Some((scan, work_ms)) = run_audit(server, AuditScan::new(audit, None), |_| false) {
         let audit = (!scan.has_missed_load).then_some(scan.audit);
         server.engine.store.compaction.dictionaries.finish_audit(audit, work_ms);
     }

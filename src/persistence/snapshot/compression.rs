@@ -8,13 +8,14 @@ use tsubame_storage::extension::RdbExtension;
 use tsubame_storage::keyspace::{Audit, AuditScan};
 use tsubame_storage::rdb::{Encoder, SharedData};
 
-use super::copier::{QUEUED_BYTES_MAX, SharedState};
+use super::copier::SharedState;
 use crate::dispatch::run_audit;
 use crate::memory_policy::reserve;
 use crate::server::Server;
 
-/// The bytes of values that the audit examines. Text that they lack saves little memory.
-const AUDIT_BYTES_MAX: usize = 64 << 20;
+/// The bytes of values that the audit examines: even if writers have to wait, and at most. Text that
+/// they lack saves little memory.
+const AUDIT_BYTES: (usize, usize) = (8 << 20, 64 << 20);
 
 #[derive(Default)]
 pub(super) struct SavedCompression {
@@ -31,10 +32,12 @@ pub(super) struct SavedCompression {
 pub(super) fn finish_audit(server: &Server, shared: &Arc<SharedState>, audit: Audit) {
     // Nothing is written meanwhile, so what writers copy stays in memory.
     let state = shared.clone();
-    let is_cut_short = move || {
-        state.is_aborted() || state.unsequenced_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
+    let is_cut_short = move |scan: &AuditScan| {
+        let queued_bytes = state.unsequenced_bytes.load(Ordering::Relaxed);
+        let is_pressed = state.is_urgent() || queued_bytes > state.queued_bytes_max();
+        state.is_aborted() || is_pressed && scan.examined_bytes >= AUDIT_BYTES.0
     };
-    let scan = run_audit(server, AuditScan::new(audit, Some(AUDIT_BYTES_MAX)), is_cut_short);
+    let scan = run_audit(server, AuditScan::new(audit, Some(AUDIT_BYTES.1)), is_cut_short);
     let data = scan.map(|(scan, _)| SharedData::from_audit(scan.audit));
     _ = shared.compression.shared_data.set(data.unwrap_or_default());
 }

@@ -33,6 +33,8 @@ impl Walker {
         let started = executor.ticks();
         self.copier.shared.check_limit();
         if self.copier.shared.compression.shared_data.get().is_none() {
+            // The destination is not to blame for the time that the audit takes.
+            self.copier.shared.limit.record_progress();
             return TaskProgress::Stopped(Stop::Retry);
         }
         loop {

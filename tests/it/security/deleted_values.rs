@@ -84,6 +84,25 @@ fn snapshot_has_the_dictionary_without_the_text_of_a_deleted_tenant() {
     }
 }
 
+/// No value has the old text whole, but each needs nearly all of it.
+#[test]
+fn values_stay_small_after_a_date_within_their_common_text_has_changed() {
+    let rng = &mut StdRng::seed_from_u64(0);
+    let [head, tail] =
+        [(); 2].map(|()| String::from_iter((0..900).map(|_| rng.random_range('a'..='p'))));
+    let mut server = start(&["--threads", "1"]);
+    let client = &mut server.client();
+    for day in [1, 2] {
+        run(client, (0..2500).map(|n| format!("SET k{n} {head}day:{day}{tail}{n}")));
+        call(client, "CONFIG SET maxmemory 1");
+        wait_until("the data is compact", || number(client, "compressed_strings") > 2300);
+        call(client, "CONFIG SET maxmemory 0");
+    }
+    save(&server);
+    server.restart(&[]);
+    assert!(number(&mut server.client(), "compression_saved_bytes") > 2500 * 1700);
+}
+
 #[test]
 #[ignore = "slow"]
 fn dictionary_in_memory_loses_the_text_of_a_deleted_tenant() {
@@ -154,6 +173,7 @@ fn sizes_that_a_restricted_user_sees_do_not_depend_on_other_values() {
                 .map(|command| call(client, &format!("{command} own:{name}")));
             format!("{usage} {sds} {}", serialized.expect("the key exists"))
         });
+        assert_eq!(info(client, "memory", "compression_saved_bytes").is_empty(), rules != "~*");
         call(client, "DEL own:string own:edited own:large own:small");
         sizes
     };

@@ -8,19 +8,25 @@ use std::sync::Arc;
 
 use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_types::codec;
-use tsubame_types::shared_text::{PieceSearch, Samples};
+use tsubame_types::shared_text::{PieceSearch, SAMPLE_BYTES_MAX, Samples};
 
 use super::dictionary::{Codec, Dictionary};
 use super::entry::Entry;
 use super::template::Template;
 
-/// The samples for replacing the dictionaries of an earlier version: in all, and as a multiple of
-/// the size of each.
-const SAMPLES_BYTES_MAX: usize = 12 << 20;
-const SAMPLES_FACTOR: usize = 48;
+/// The samples of one dictionary take at most this multiple of its size, within these bounds.
+const SAMPLES_FACTOR: usize = 32;
+const SAMPLES_BYTES: (usize, usize) = (4 << 20, 12 << 20);
+/// Those of all dictionaries take at most this part of the memory limit, within these bounds.
+const ALL_SAMPLES_DIVISOR: u64 = 4;
+const ALL_SAMPLES_BYTES: (u64, u64) = (4 << 20, 64 << 20);
 
-/// So many of them are replaced at a time, so that each has enough samples.
+/// So many dictionaries of an earlier version are replaced at a time, so that each has enough.
 const REPLACEMENTS_MAX: usize = 4;
+
+/// If erasing makes this many samples larger by this factor, another dictionary is trained.
+const COMPARED_SAMPLES: usize = 256;
+const GROWTH_MAX: f64 = 1.05;
 
 /// The dictionaries and templates that are being audited, and what has been seen of them.
 pub struct Audit {
@@ -36,14 +42,22 @@ struct DictionaryAudit {
     dictionary: Arc<Dictionary>,
     /// A value that it compresses has been seen.
     is_used: bool,
-    evidence: Evidence,
+    /// With the position of the shared text. `None` if an earlier version has copied whole values
+    /// into the dictionary.
+    search: Option<(usize, PieceSearch)>,
+    /// Dropped when all pieces have been found.
+    samples: EvenSamples,
 }
 
-enum Evidence {
-    /// The shared text starts at this position.
-    Pieces(usize, PieceSearch),
-    /// An earlier version has copied whole values into the dictionary. Another one is trained.
-    Samples { samples: Samples, bytes_max: usize, memory: TemporaryMemory<kind::Compaction> },
+/// Samples that are spread evenly over all values that have been offered.
+#[derive(Default)]
+struct EvenSamples {
+    texts: Samples,
+    bytes_max: usize,
+    offered: usize,
+    /// One in 2^N values is taken.
+    halvings: u32,
+    memory: TemporaryMemory<kind::Compaction>,
 }
 
 /// A dictionary in memory, and the same without the text of deleted values.
@@ -56,7 +70,12 @@ impl Audit {
         mut templates: Vec<Arc<Template>>,
         memory_limit: u64,
     ) -> Self {
-        let share = SAMPLES_BYTES_MAX / dictionaries.iter().filter(|it| is_old(it)).count().max(1);
+        let (min, max) = ALL_SAMPLES_BYTES;
+        let total = match memory_limit {
+            0 => max,
+            limit => (limit / ALL_SAMPLES_DIVISOR).clamp(min, max),
+        };
+        let share = total as usize / dictionaries.len().max(1);
         templates.sort_unstable_by_key(Arc::as_ptr);
         Self {
             dictionaries: dictionaries
@@ -105,19 +124,17 @@ impl Audit {
         };
         let Some(audit) = audit else { return 0 };
         audit.is_used |= parts.dictionary.is_some();
-        if audit.has_enough_evidence() {
+        if audit.has_found_all() {
             return 0;
         }
         let text = parts.text();
-        match &mut audit.evidence {
-            Evidence::Pieces(start, search) => {
-                search.observe(&audit.dictionary.prepared.content()[*start..], &text);
-            }
-            Evidence::Samples { samples, memory, .. } if parts.dictionary.is_some() => {
-                samples.push(&text);
-                memory.set(samples.heap_bytes());
-            }
-            Evidence::Samples { .. } => return 0,
+        if let Some((start, search)) = &mut audit.search {
+            search.observe(&audit.dictionary.prepared.content()[*start..], &text);
+        }
+        if audit.has_found_all() {
+            audit.samples = EvenSamples::default();
+        } else if parts.dictionary.is_some() {
+            audit.samples.offer(&text);
         }
         text.len()
     }
@@ -145,41 +162,61 @@ impl Audit {
 impl DictionaryAudit {
     fn new(dictionary: Arc<Dictionary>, sample_bytes_max: usize) -> Self {
         let content = dictionary.prepared.content();
-        let search = |start| Some(Evidence::Pieces(start, PieceSearch::new(&content[start..])?));
-        let evidence = codec::shared_text_start(content).and_then(search).unwrap_or_else(|| {
-            let bytes_max = sample_bytes_max.min(SAMPLES_FACTOR * content.len());
-            Evidence::Samples { samples: Samples::default(), bytes_max, memory: Default::default() }
-        });
-        Self { dictionary, is_used: false, evidence }
+        let search = codec::shared_text_start(content)
+            .and_then(|start| Some((start, PieceSearch::new(&content[start..])?)));
+        let bytes_max = (SAMPLES_FACTOR * content.len()).clamp(SAMPLES_BYTES.0, SAMPLES_BYTES.1);
+        let bytes_max = bytes_max.min(sample_bytes_max);
+        let samples = EvenSamples { bytes_max, ..EvenSamples::default() };
+        Self { dictionary, is_used: false, search, samples }
     }
 
     fn is_complete(&self) -> bool {
-        self.has_enough_evidence() && self.is_used
+        self.has_found_all() && self.is_used
     }
 
-    fn has_enough_evidence(&self) -> bool {
-        match &self.evidence {
-            Evidence::Pieces(_, search) => search.is_complete(),
-            Evidence::Samples { samples, bytes_max, .. } => samples.text_bytes() >= *bytes_max,
-        }
+    fn has_found_all(&self) -> bool {
+        self.search.as_ref().is_some_and(|(_, search)| search.is_complete())
     }
 
     /// Returns a dictionary with only text that has been seen, unless this is one.
     fn replacement(&self, memory_limit: u64) -> Option<Arc<Dictionary>> {
-        match &self.evidence {
-            Evidence::Pieces(_, search) if search.is_complete() => None,
-            Evidence::Pieces(start, search) => {
-                let mut content = self.dictionary.prepared.content().to_vec();
-                search.erase_missing(&mut content[*start..]);
-                Some(Dictionary::new(content).expect("the header is unchanged"))
-            }
-            Evidence::Samples { samples, .. } => {
-                let (codec, _) = Codec::train(samples.as_slice(), memory_limit);
-                // Dropping the codec marks its own dictionary as replaced.
-                let content = codec.dictionary.prepared.content().to_vec();
-                Some(Dictionary::new(content).expect("it was valid"))
-            }
+        if self.has_found_all() {
+            return None;
         }
+        let (samples, content) =
+            (self.samples.texts.as_slice(), self.dictionary.prepared.content());
+        // These codecs have copies, because dropping one marks its dictionary as replaced.
+        let prepare = |content: Vec<u8>| Codec::new(Dictionary::new(content)?, memory_limit);
+        let erased = self.search.as_ref().and_then(|(start, search)| {
+            let mut content = content.to_vec();
+            search.erase_missing(&mut content[*start..]);
+            prepare(content)
+        });
+        // Values may need most of a piece that none has whole, as when a date in it has changed.
+        let (compared, _) = samples.split_at(samples.lens().len().min(COMPARED_SAMPLES));
+        let old_ratio = prepare(content.to_vec()).map_or(0.0, |it| it.ratio(compared));
+        let best = match erased {
+            Some(erased) if erased.ratio(compared) <= GROWTH_MAX * old_ratio => erased,
+            erased => {
+                let (trained, test) = Codec::train(samples, memory_limit);
+                erased.filter(|it| it.ratio(test) <= trained.ratio(test)).unwrap_or(trained)
+            }
+        };
+        Some(Dictionary::new(best.dictionary.prepared.content().to_vec()).expect("it was valid"))
+    }
+}
+
+impl EvenSamples {
+    fn offer(&mut self, text: &[u8]) {
+        self.offered += 1;
+        if self.offered.trailing_zeros() < self.halvings {
+            return;
+        } else if self.texts.text_bytes() + SAMPLE_BYTES_MAX > self.bytes_max {
+            self.texts.halve();
+            self.halvings += 1;
+        }
+        self.texts.push(text);
+        self.memory.set(self.texts.heap_bytes());
     }
 }
 

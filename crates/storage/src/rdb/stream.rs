@@ -336,7 +336,9 @@ mod tests {
             assert_eq!(stream.entries.metadata().len, 5);
             let mut out = Vec::new();
             assert_eq!(Encoder { format, compress: false }.stream(&mut out, &stream).0, kind);
-            assert_eq!(out, bytes);
+            // The values 2 and `xx` belong to the deleted entry.
+            let erased = STREAM.replace("c3e80201010201827878", "c3e80201010001820000");
+            assert_eq!(hex::encode(out), [&erased, consumers].concat());
         }
     }
 

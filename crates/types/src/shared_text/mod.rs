@@ -55,6 +55,18 @@ impl Samples {
         self.lens.push(text.len());
     }
 
+    /// Removes every other sample.
+    pub fn halve(&mut self) {
+        let kept = Vec::from_iter(self.as_slice().ranges().step_by(2));
+        self.lens = kept.iter().map(|range| range.len()).collect();
+        let mut end = 0;
+        for range in kept {
+            self.bytes.copy_within(range.clone(), end);
+            end += range.len();
+        }
+        self.bytes.truncate(end);
+    }
+
     pub fn as_slice(&self) -> SampleSlice<'_> {
         SampleSlice { bytes: &self.bytes, lens: &self.lens }
     }

@@ -15,9 +15,8 @@ use super::{
 /// About the most occurrences of an anchor that are compared.
 const OCCURRENCES: usize = 3 * VALUES_MIN;
 
-/// About the most occurrences of all anchors: in all, and as a fraction of the samples' bytes.
+/// The most occurrences of all anchors. In shorter samples, every recurring gram is an anchor.
 const ALL_OCCURRENCES_MAX: usize = 256 << 10;
-const ALL_OCCURRENCES_DIVISOR: usize = 4;
 
 /// The grams of this many bytes of samples share a counter.
 const BYTES_PER_COUNTER: usize = 4;
@@ -57,7 +56,7 @@ pub fn select(samples: SampleSlice<'_>, bytes_max: usize) -> Vec<u8> {
 
 /// Returns about the memory that [`select`] needs for samples of this total length.
 pub fn working_bytes(text_bytes: usize) -> usize {
-    text_bytes + all_occurrences(text_bytes) * size_of::<Anchor>()
+    text_bytes + text_bytes.min(ALL_OCCURRENCES_MAX) * size_of::<Anchor>()
 }
 
 /// The hash of a gram, and its position in the samples.
@@ -90,22 +89,20 @@ impl GramCounts {
     }
 }
 
-fn all_occurrences(text_bytes: usize) -> usize {
-    ALL_OCCURRENCES_MAX.min(text_bytes / ALL_OCCURRENCES_DIVISOR)
-}
-
 /// Returns occurrences of recurring grams, sorted. A gram is chosen with a probability that is
 /// proportional to its count, so every frequent one is, and a rare text is found if it is long.
 fn find_anchors(samples: SampleSlice<'_>, counts: &GramCounts) -> Vec<Anchor> {
-    let (total, mut anchors) = (all_occurrences(samples.bytes.len()), Vec::new());
-    let certain_count = OCCURRENCES * samples.bytes.len() / total.max(1);
-    let certain_count = if total < ALL_OCCURRENCES_MAX { 1 } else { certain_count };
+    let len = samples.bytes.len();
+    let mut anchors = Vec::with_capacity(len.min(ALL_OCCURRENCES_MAX));
+    let certain_count =
+        if len > ALL_OCCURRENCES_MAX { OCCURRENCES * len / ALL_OCCURRENCES_MAX } else { 1 };
     for range in samples.ranges() {
         for (at, gram) in (range.start..).zip(grams(&samples.bytes[range])) {
             let count = counts.get(gram);
             if count >= VALUES_MIN
                 && place(hash(gram).rotate_left(16), certain_count) < count
                 && place(hash(scramble(at)), count) < OCCURRENCES
+                && anchors.len() < ALL_OCCURRENCES_MAX
             {
                 anchors.push((hash(gram), at as u32));
             }

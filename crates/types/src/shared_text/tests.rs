@@ -51,6 +51,13 @@ proptest! {
     }
 
     #[test]
+    fn halving_keeps_every_other_sample(values in values()) {
+        let mut samples = samples_of(&values);
+        samples.halve();
+        prop_assert!(samples.as_slice().texts().eq(values.iter().step_by(2).map(Vec::as_slice)));
+    }
+
+    #[test]
     fn search_accepts_any_text(text in vec(0..12u8, 0..60)) {
         if let Some(mut search) = PieceSearch::new(&text) {
             search.observe(&text, &text);

@@ -77,7 +77,7 @@ pub(super) struct Pending {
     node_bytes_max: usize,
     since_ms: Option<u64>,
     prefixes: Prefixes,
-    /// The nodes from this key on may have a retired prefix.
+    /// The position of the pass that moves nodes from retired prefixes, if one is under way.
     retired_from: Option<StreamId>,
     usage: InteriorUse<StreamId>,
 }
@@ -232,7 +232,7 @@ impl Entries {
         };
         self.push_slot(first, slot).then_some(())?;
         if !prefixes.is_empty() {
-            self.pending.get_or_insert_default().retired_from = Some(StreamId::ZERO);
+            self.pending.get_or_insert_default().prefixes.needs_pass = true;
         }
         Some(bytes.len())
     }
@@ -250,10 +250,8 @@ impl Entries {
     /// Must be called when the node at `first` loses an entry.
     #[inline]
     pub(super) fn record_deletion(&mut self, first: StreamId) {
-        if let Some(pending) = &mut self.pending
-            && pending.prefixes.record_deletion(first)
-        {
-            pending.retired_from = Some(StreamId::ZERO);
+        if let Some(pending) = &mut self.pending {
+            pending.prefixes.record_deletion(first);
         }
     }
 
@@ -301,7 +299,12 @@ impl Entries {
     /// Moves at most one node from a retired prefix to the current one.
     fn move_next_node(&mut self) {
         let Some(pending) = &mut self.pending else { return };
-        let Some(from) = pending.retired_from else { return };
+        // A pass is never restarted, so that frequent deletions cannot keep it from ending.
+        let from = match pending.retired_from {
+            Some(from) => from,
+            None if std::mem::take(&mut pending.prefixes.needs_pass) => StreamId::ZERO,
+            None => return,
+        };
         let is_retired =
             |slot: &NodeSlot| matches!(slot, NodeSlot::Compressed(it) if it.has_retired_prefix());
         let mut slots = self.nodes.range_mut(from..).enumerate();
@@ -361,13 +364,13 @@ impl CompressibleNodes for Entries {
 
     #[inline]
     fn is_retiring_text(&self) -> bool {
-        self.pending.as_ref().is_some_and(|it| it.retired_from.is_some())
+        self.pending.as_ref().is_some_and(|it| it.retired_from.is_some() || it.prefixes.needs_pass)
     }
 
     fn set_pending(&mut self, is_pending: bool) {
         if let Some(pending) = &mut self.pending {
             pending.restart(if is_pending { self.nodes.len() } else { 0 });
-            pending.retired_from = is_pending.then_some(StreamId::ZERO);
+            (pending.retired_from, pending.prefixes.needs_pass) = (None, is_pending);
         }
     }
 

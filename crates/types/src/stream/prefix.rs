@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 
 use super::id::StreamId;
 use super::slot::NodeSlot;
+use crate::node_compression::END_DEPTH;
 use crate::shared_text::{self, Samples};
 
 const PREFIX_BYTES_MAX: usize = 16 << 10;
@@ -38,6 +39,8 @@ pub(super) struct Prefixes {
     current: Weak<Prefix>,
     /// The nodes that have been tried with the current one.
     uses: usize,
+    /// One has been retired since the last pass over the nodes began.
+    pub(super) needs_pass: bool,
 }
 
 impl Prefix {
@@ -61,13 +64,16 @@ impl Prefixes {
         let usable = |prefix: &Weak<Prefix>| prefix.upgrade().filter(|it| !it.is_retired());
         let current = usable(&self.current);
         self.uses += 1;
-        // Without a current one, the last has compressed no node, and the next probably would not.
+        // The last one was retired, or has compressed no node. The same may happen to the next.
         let uses_max = if current.is_some() { USES_MAX } else { SOURCE_NODES_MAX };
         let is_first = self.current.ptr_eq(&Weak::new());
         if !is_first && self.uses < uses_max || nodes.len() < STREAM_NODES_MIN {
             return current;
         }
-        self.sources.retain(|(_, prefix)| prefix.strong_count() > 0);
+        // A copy of the stream can retire one too.
+        self.needs_pass |=
+            self.sources.iter().filter_map(|it| it.1.upgrade()).any(|it| it.is_retired());
+        self.sources.retain(|(_, prefix)| usable(prefix).is_some());
         let source = choose_source(nodes, first)?;
         let at = self.sources.partition_point(|(other, _)| other.end() < source.start());
         let prefix = match self.sources.get(at).filter(|it| it.0.start() <= source.end()) {
@@ -82,33 +88,33 @@ impl Prefixes {
         Some(prefix)
     }
 
-    /// Must be called when the node at `first` loses an entry. Returns `true` if that has retired a
-    /// prefix that is in use.
+    /// Must be called when the node at `first` loses an entry.
     #[inline]
-    pub(super) fn record_deletion(&mut self, first: StreamId) -> bool {
-        self.sources.first().is_some_and(|(source, _)| *source.start() <= first)
-            && self.retire(first)
+    pub(super) fn record_deletion(&mut self, first: StreamId) {
+        if self.sources.first().is_some_and(|(source, _)| *source.start() <= first) {
+            self.retire(first);
+        }
     }
 
-    fn retire(&mut self, first: StreamId) -> bool {
+    fn retire(&mut self, first: StreamId) {
         let at = self.sources.partition_point(|(source, _)| *source.end() < first);
-        if self.sources.get(at).is_none_or(|(source, _)| first < *source.start()) {
-            return false;
+        if self.sources.get(at).is_some_and(|(source, _)| *source.start() <= first)
+            && let Some(prefix) = self.sources.remove(at).1.upgrade()
+        {
+            prefix.is_retired.store(true, Ordering::Relaxed);
+            self.needs_pass = true;
         }
-        let (_, prefix) = self.sources.remove(at);
-        if self.current.ptr_eq(&prefix) {
-            self.current = Weak::new();
-        }
-        prefix.upgrade().inspect(|it| it.is_retired.store(true, Ordering::Relaxed)).is_some()
     }
 }
 
 /// Returns the last of the nodes that will use a prefix from `first` on. A trim deletes them last.
+/// The end of the stream is left out, because consumers often delete recent entries.
 fn choose_source(
     nodes: &BTreeMap<StreamId, NodeSlot>,
     first: StreamId,
 ) -> Option<RangeInclusive<StreamId>> {
-    let last = *nodes.range(first..).take(USES_MAX).last()?.0;
+    let end = *nodes.keys().nth_back(END_DEPTH)?;
+    let last = end.min(*nodes.range(first..).take(USES_MAX).last()?.0);
     let mut bytes = 0;
     let source = nodes.range(..=last).rev().take(SOURCE_NODES_MAX).take_while(|(_, slot)| {
         let has_room = bytes < SOURCE_BYTES;

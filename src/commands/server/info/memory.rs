@@ -87,19 +87,10 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("active_defrag_running", server.memory.defrag.cpu_percent());
     out.field("lazyfree_pending_objects", server.memory.lazy_free.pending());
     out.field("lazyfreed_objects", server.memory.lazy_free.freed());
-    let compaction = &server.engine.store.compaction;
-    let (values, nodes) = (compaction.dictionaries.stats(), NodeStats::read());
-    out.field("compressed_strings", values.strings);
-    out.field("compressed_hashes", values.hashes);
-    out.field("compressed_nodes", nodes.nodes);
-    out.field("compression_saved_bytes", values.saved_bytes + nodes.saved_bytes);
-    out.field("compression_pending_bytes", compaction.pending_bytes());
-    out.field("compression_dictionaries", values.dictionaries);
-    out.field("mem_compression_dictionaries", values.dictionary_bytes);
-    let hashes = TemplateStats::read();
-    out.field("hash_templates", hashes.templates);
-    out.field("hash_template_keys", hashes.hashes);
-    out.field("hash_template_saved_bytes", hashes.saved_bytes);
+    // The change of these after a write would confirm guesses about the values of other keys.
+    if out.key_filter.shows_all() {
+        write_compaction(out);
+    }
     out.field("cgroup_memory_limit", CGROUP_BYTES.unwrap_or(0));
     let others =
         [("lua", vm + function_vm as u64), ("log", log.replicas + log.aof), ("clients", clients)];
@@ -145,4 +136,21 @@ fn write_zeros(out: &mut InfoWriter<'_>, names: &[&str]) {
     for name in names {
         out.field(name, 0);
     }
+}
+
+fn write_compaction(out: &mut InfoWriter<'_>) {
+    let server = out.server;
+    let compaction = &server.engine.store.compaction;
+    let (values, nodes) = (compaction.dictionaries.stats(), NodeStats::read());
+    out.field("compressed_strings", values.strings);
+    out.field("compressed_hashes", values.hashes);
+    out.field("compressed_nodes", nodes.nodes);
+    out.field("compression_saved_bytes", values.saved_bytes + nodes.saved_bytes);
+    out.field("compression_pending_bytes", compaction.pending_bytes());
+    out.field("compression_dictionaries", values.dictionaries);
+    out.field("mem_compression_dictionaries", values.dictionary_bytes);
+    let hashes = TemplateStats::read();
+    out.field("hash_templates", hashes.templates);
+    out.field("hash_template_keys", hashes.hashes);
+    out.field("hash_template_saved_bytes", hashes.saved_bytes);
 }

@@ -15,6 +15,7 @@ pub struct AuditScan {
     budget_bytes: Option<usize>,
     /// It has passed a shard whose next contents were being loaded.
     pub has_missed_load: bool,
+    pub examined_bytes: usize,
     shard: usize,
     db: u16,
     table: usize,
@@ -25,9 +26,17 @@ pub struct AuditScan {
 
 impl AuditScan {
     pub fn new(audit: Audit, budget_bytes: Option<usize>) -> Self {
-        let has_missed_load = false;
-        let (shard, db, table, cursor, share_bytes) = Default::default();
-        Self { audit, budget_bytes, has_missed_load, shard, db, table, cursor, share_bytes }
+        Self {
+            audit,
+            budget_bytes,
+            has_missed_load: false,
+            examined_bytes: 0,
+            shard: 0,
+            db: 0,
+            table: 0,
+            cursor: 0,
+            share_bytes: None,
+        }
     }
 
     /// Returns the shard that [`AuditScan::advance`] needs, or `None` at the end.
@@ -58,6 +67,7 @@ impl AuditScan {
                 if !lost.has_any() || !lost.contains(key_slot(entry.key_bytes())) {
                     let bytes = VISIT_BYTES + self.audit.observe(entry);
                     *share_bytes = share_bytes.saturating_sub(bytes);
+                    self.examined_bytes += bytes;
                 }
             });
             self.table += usize::from(self.cursor == 0);

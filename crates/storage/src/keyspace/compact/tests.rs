@@ -261,6 +261,24 @@ fn dictionary_is_retired_when_some_of_its_text_is_in_no_value() {
 }
 
 #[test]
+fn values_stay_small_when_their_common_text_changes_in_the_middle() {
+    let compaction = forced();
+    let text = |day: u8, n: usize| [record(0, 0), vec![day], record(1, 0), vec![n as u8]].concat();
+    for n in 0..40usize {
+        Entry::text(&n.to_le_bytes(), &text(1, n), None)
+            .compress(&mut compaction.compressor(Urgency::Low));
+    }
+    compaction.dictionaries.train_now();
+    while compaction.dictionaries.is_training() {
+        std::thread::yield_now();
+    }
+    let mut kept = Vec::from_iter((0..50).map(|n| compressed(&compaction, &text(2, n))));
+    let size = kept[0].size();
+    audit_and_move(&compaction, &mut kept);
+    assert!(kept[0].size() <= size + 4, "{} of {size}", kept[0].size());
+}
+
+#[test]
 fn dictionary_of_an_earlier_version_is_replaced() {
     let texts = Vec::from_iter((0..400).map(|n| record(n % 2, n)));
     let old = Dictionary::new(zstd::dict::from_samples(&texts, 4096).unwrap()).unwrap();

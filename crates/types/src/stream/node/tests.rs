@@ -56,7 +56,7 @@ fn listpack_depends_only_on_the_sizes_of_deleted_values() {
         let fields = values.each_ref().map(|value| (&b"name"[..], value.as_bytes()));
         let mut node = Node::new(&fields);
         node.push(FIRST, FIRST, &fields);
-        node.push(FIRST, StreamId::new(305, 0), &[(b"name", &b"kept"[..]); 10]);
+        node.push(FIRST, StreamId::new(305, 0), &[(&b"name"[..], &b"kept"[..]); 10]);
         node.delete(&[node.find(FIRST, FIRST).expect("the entry was added")]);
         let loaded = Node::from_listpack(FIRST, &node.to_listpack()).expect("it is valid");
         assert_eq!(loaded.listpack_bytes(), node.listpack_bytes());
