@@ -266,6 +266,7 @@ impl BusHost for Host {
             branch_offset: replication.history().previous.map(|(_, offset)| offset),
             last_change: replication.last_write_offset(offset),
             is_primary: !replication.is_replica(),
+            term: replication.role().term(),
             data_age: replication.data_age_ms(),
             is_streaming: replication.is_link_up(),
             is_loading,
@@ -340,6 +341,10 @@ impl BusHost for Host {
             Ok(())
         };
         on_worker(&self.server, move |executor| executor.with_barrier(hold).flatten());
+    }
+
+    fn shard_left(&self) {
+        self.server.disconnect_all_clients(" in its former shard");
     }
 
     fn site_role_changed(&self, role: tsubame_cluster::state::SiteRole) {

@@ -43,6 +43,7 @@ mod replacement;
 mod restart;
 mod site;
 mod slots;
+mod split;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -113,6 +114,8 @@ pub enum Output {
     RoleChanged,
     /// Replies must wait for the replicas that [`Cluster::awaited_replicas`] returns.
     AwaitedReplicasChanged,
+    /// This primary has left its shard to a successor. The replies that are held must not be sent.
+    ShardLeft,
     /// Pause writes for at most `timeout_ms`, then call [`Cluster::on_writes_paused`].
     PauseWrites {
         timeout_ms: Millis,
@@ -206,6 +209,10 @@ struct FailoverState {
     cant_failover_reason: Option<election::CantFailoverReason>,
     /// No automatic election starts before this time.
     held_until: Millis,
+    /// No election starts until these nodes have been heard from. See [`Cluster::adopt_epoch`].
+    unheard_standbys: Vec<NodeId>,
+    /// Since when this primary has kept slots although its shard has a newer one.
+    replaced_since: Option<Millis>,
 }
 
 /// Counters and times that space out periodic work.
@@ -316,6 +323,7 @@ impl Cluster {
                 offset: 0,
                 last_change: 0,
                 is_primary: true,
+                term: None,
                 data_age: None,
                 is_streaming: false,
                 is_loading: false,

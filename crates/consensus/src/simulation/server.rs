@@ -414,6 +414,7 @@ impl BusHost for Server {
             branch_offset: None,
             last_change: offset,
             is_primary,
+            term: data.role.term(),
             data_age: data.is_streaming.then_some(0),
             is_streaming: data.is_streaming,
             is_loading: false,
@@ -441,6 +442,9 @@ impl BusHost for Server {
         self.cluster
             .with_deferred_save(|cluster, now| cluster.on_writes_paused(now, self.log_end()));
     }
+
+    /// The only replies that wait here are those of a term.
+    fn shard_left(&self) {}
 
     fn site_role_changed(&self, _: tsubame_cluster::state::SiteRole) {
         unreachable!("the simulated nodes have no zones");
