@@ -149,10 +149,8 @@ impl Transport {
 
     /// Returns `true` if a peer that claims this ID is believed to be a member.
     fn may_be_node(&self, id: &[u8], is_authenticated: bool) -> bool {
-        self.cluster.read(|cluster| {
-            let node = cluster.lookup_node(id).map(|key| cluster.node(key));
-            node.is_ok_and(|node| is_authenticated || !cluster.must_prove(node))
-        })
+        NodeId::parse(id)
+            .is_some_and(|id| self.cluster.read(|it| it.believes(&id, is_authenticated)))
     }
 
     /// Refuses shared configuration from an unauthenticated peer. Also refuses it if this node

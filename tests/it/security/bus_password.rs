@@ -164,7 +164,7 @@ fn member_can_introduce_a_node_without_the_password() {
 fn id_of_a_member_is_not_enough_for_gossip_or_consensus() {
     let [mut first, mut second] = form(PASSWORD);
     wait_for(&first, "CLUSTER INFO", "cluster_bus_protection:password");
-    let ids = [&second, &first].map(|node| text(node, "CLUSTER MYID")).concat();
+    let ids = [&first, &second].map(|node| text(node, "CLUSTER MYID"));
     second.kill();
     first.restart(&options(PASSWORD));
     second.start_again(&options(""));
@@ -172,12 +172,14 @@ fn id_of_a_member_is_not_enough_for_gossip_or_consensus() {
     assert!(text(&second, "CLUSTER INFO").contains("cluster_stats_messages_received:0"));
 
     // A member would get an error for this version of the messages.
-    let mut socket = TcpStream::connect(("127.0.0.1", first.port + 10_000)).expect("a listener");
-    socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("an open socket");
-    socket
-        .write_all(&[b"TSrp\0\0\0\x50", ids.as_bytes(), b"\0\0\0\x01\x63"].concat())
-        .expect("sent");
-    assert_eq!(socket.read(&mut [0]).unwrap_or(0), 0);
+    for caller in &ids {
+        let mut socket =
+            TcpStream::connect(("127.0.0.1", first.port + 10_000)).expect("a listener");
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("an open socket");
+        let request = format!("TSrp\0\0\0\x50{caller}{}\0\0\0\x01\x63", ids[0]);
+        socket.write_all(request.as_bytes()).expect("the request should be sent");
+        assert_eq!(socket.read(&mut [0]).unwrap_or(0), 0);
+    }
 
     // The steps of a downgrade.
     ok(&first, "CONFIG SET cluster-bus-auth-required no");
@@ -210,6 +212,22 @@ fn password_is_added_replaced_and_removed_one_node_at_a_time() {
         }
         wait_for_messages(&nodes);
     }
+}
+
+#[test]
+fn consensus_works_while_only_some_nodes_have_the_password() {
+    let nodes = [(); 3].map(|()| start("--cluster-consistency strong"));
+    tool(&format!("create --replicas 2 {}", addresses(&nodes)));
+    // The first node, which has no password yet, stays a valid primary for the others.
+    for node in &nodes[1..] {
+        ok(node, "CONFIG SET requirepass secret");
+        wait_for_messages(&nodes);
+        wait_for(&nodes[0], "SET key value", "+OK");
+    }
+    ok(&nodes[0], "CONFIG SET requirepass secret");
+    wait_for_protection(&nodes, "password");
+    promote(&nodes[1]);
+    wait_for(&nodes[1], "SET key value", "+OK");
 }
 
 #[test]

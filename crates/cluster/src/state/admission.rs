@@ -94,6 +94,14 @@ impl Cluster {
         self.admission.needs_password && node.has_flag(NodeFlags::PROVEN)
     }
 
+    /// Returns `true` if a consensus peer that claims this ID is believed to be a member.
+    pub fn believes(&self, id: &NodeId, is_authenticated: bool) -> bool {
+        match is_authenticated || !self.admission.needs_password {
+            true => self.find(id).is_some(),
+            false => self.find_peer(id).is_some_and(|key| !self.must_prove(self.node(key))),
+        }
+    }
+
     /// Returns `true` if some member has never proved a password.
     pub fn has_unproven_member(&self) -> bool {
         let excluded = NodeFlags::MYSELF | NodeFlags::HANDSHAKE | NodeFlags::PROVEN;
