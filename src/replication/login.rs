@@ -1,5 +1,7 @@
 //! Logs in to another server: as a member of its cluster, or with `primaryuser` and `primaryauth`.
 
+use std::sync::atomic::Ordering;
+
 use tsubame_cluster::NodeId;
 use tsubame_cluster::message::NodeFlags;
 use tsubame_transport::peer::{Credentials, PeerConnection, PeerError};
@@ -61,7 +63,11 @@ struct Callee {
 
 /// Returns the member at this address, if a login as a member is worth an attempt.
 fn find_callee(server: &Server, address: (&str, u16)) -> Option<Callee> {
-    let policy = MemberAuth::of(server).current();
+    let auth = MemberAuth::of(server);
+    if auth.has_restricted_keys.load(Ordering::Relaxed) {
+        return None;
+    }
+    let policy = auth.current();
     // Without keys, the login only avoids the restrictions of `primaryuser`.
     if !policy.is_enabled() && server.config.primaryuser.is_empty() {
         return None;

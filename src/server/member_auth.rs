@@ -9,6 +9,8 @@
 //! Each proof covers its scope, its side, both random values and the IDs of both nodes. It is
 //! therefore of no use on another connection or with another node.
 
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::watch;
@@ -73,12 +75,16 @@ impl Scope {
 /// The keys of this node, and the account of the members that have logged in.
 pub struct MemberAuth {
     pub policy: watch::Sender<Arc<AuthPolicy>>,
+    /// Some keys come from the passwords of users who are no administrators. They protect the bus,
+    /// but a login with them would show those users all data.
+    pub has_restricted_keys: AtomicBool,
     caller: OnceLock<Arc<Account>>,
 }
 
 impl Default for MemberAuth {
     fn default() -> Self {
-        Self { policy: watch::Sender::new(Arc::default()), caller: OnceLock::new() }
+        let (has_restricted_keys, caller) = Default::default();
+        Self { policy: watch::Sender::new(Arc::default()), has_restricted_keys, caller }
     }
 }
 
@@ -123,16 +129,35 @@ pub fn log_in(
     let (callee, nonce) = (*server.cluster()?.map().my_id(), words.next()?.parse().ok()?);
     let (auth, [their_side, own_side]) = (MemberAuth::of(server), scope.sides());
     let login = Login { policy: auth.current(), scope, callee, caller, nonce, challenge };
-    // Without keys, the reply has no proof that a stranger could use for guessing.
+    // Such a client could grant itself everything. Without keys, the reply has no proof that it
+    // could use for guessing.
     let is_open = !login.policy.is_enabled()
         && server.users.allows_anonymous()
-        && server.users.default_account().is_unrestricted();
-    (login.accepts(their_side, words.next()?) || is_open).then_some(())?;
+        && server.may_run(
+            &server.users.default_account().user(),
+            0,
+            &["ACL", "SETUSER", "default"],
+        );
+    let is_proven = login.accepts(their_side, words.next()?) && may_use_keys(server, client);
+    (is_proven || is_open).then_some(())?;
     client.set_user(match scope {
         Scope::Replication => account(server, REPLICA_RULES),
         Scope::Calls => auth.caller.get_or_init(|| account(server, CALLER_RULES)).clone(),
     });
     Some(login.prove(own_side))
+}
+
+/// Returns `false` if a proof from this client does not count. The hash of a password is enough for
+/// its key, so the client must be on the host of a member.
+fn may_use_keys(server: &Server, client: &Client) -> bool {
+    if MemberAuth::of(server).has_restricted_keys.load(Ordering::Relaxed) {
+        return false;
+    }
+    let host = client.info.addr.rsplit_once(':').map_or("", |it| it.0.trim_matches(['[', ']']));
+    let ip = host.parse().map(|ip: IpAddr| ip.to_canonical().to_string());
+    secret_policy(&server.config).is_enabled()
+        || ip
+            .is_ok_and(|ip| server.cluster().is_some_and(|it| it.read(|it| it.is_member_host(&ip))))
 }
 
 /// Returns `true` if the client has logged in with [`Scope::Calls`].

@@ -200,7 +200,7 @@ class ClusterTests:
             nodes[3]("CONFIG", "SET", "cluster-replica-no-failover", "no")
 
             nodes[4]("CLUSTER", "REPLICATE", nodes[0]("CLUSTER", "MYID"))
-            nodes[5]("CONFIG", "SET", "primaryuser", "unknown", "primaryauth", "wrong")
+            nodes[5]("CONFIG", "SET", "primaryauth", "wrong")
             nodes[5]("CLIENT", "KILL", "TYPE", "primary")
             problems = [
                 f"{nodes[1].address} (slots 5461–10922): no replica",

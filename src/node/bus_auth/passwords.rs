@@ -8,18 +8,20 @@ use tsubame_cluster::bus::{PASSWORDS_MAX, PasswordKey, RETIRED_PASSWORDS_MAX};
 use crate::server::command::may_call;
 
 /// Returns the hashes of the passwords that admit a node. A user who may run `CLUSTER MEET` can add
-/// a node anyway, so those of other users count only if there is nothing else.
-pub(super) fn choose(users: &Users) -> Vec<String> {
+/// a node anyway, so those of other users count only if there is nothing else. The second value is
+/// `true` in that case.
+pub(super) fn choose(users: &Users) -> (Vec<String>, bool) {
     let (default, is_open) = (users.default_account().user().clone(), users.allows_anonymous());
     let may_meet = |user: &User| may_call(user, "cluster|meet");
     if is_open && may_meet(&default) {
-        return Vec::new();
+        return (Vec::new(), false);
     }
     let others = users.all().into_iter().filter(|user| user.name != DEFAULT_USER.as_bytes());
     let has_login = |user: &Arc<User>| user.is_enabled() && user.passwords().len() > 0;
     let (mut chosen, rest): (Vec<_>, Vec<_>) =
         [default].into_iter().chain(others).filter(has_login).partition(|user| may_meet(user));
-    if chosen.is_empty() && !is_open {
+    let is_restricted = chosen.is_empty() && !is_open;
+    if is_restricted {
         chosen = rest;
     }
     let mut hashes = Vec::new();
@@ -28,7 +30,7 @@ pub(super) fn choose(users: &Users) -> Vec<String> {
             hashes.push(hash);
         }
     }
-    hashes
+    (hashes, is_restricted)
 }
 
 /// The keys of the chosen passwords, and of those that other nodes may still use.

@@ -1,6 +1,7 @@
 //! Derives the authentication policy of the cluster bus from the configuration and the users.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -79,6 +80,8 @@ struct Sources {
     secrets: [Vec<u8>; 2],
     is_required: bool,
     keys: KeyRing,
+    /// See [`MemberAuth::has_restricted_keys`].
+    is_restricted: bool,
     /// See [`Admission::generation`].
     generation: u64,
 }
@@ -93,11 +96,18 @@ impl Sources {
 
     /// A required secret replaces the passwords.
     fn read_users(&mut self, server: &Server) {
+        let has_restricted_keys = &MemberAuth::of(server).has_restricted_keys;
         if self.secret_policy().is_required() {
             self.keys = KeyRing::default();
-        } else if self.keys.set_passwords(passwords::choose(&server.users)) {
-            self.generation += 1;
+            self.is_restricted = false;
+        } else {
+            let (hashes, is_restricted) = passwords::choose(&server.users);
+            self.generation += u64::from(self.keys.set_passwords(hashes));
+            // The keys of restricted users may still be among the retired ones.
+            let has_retired = self.keys.retired().next().is_some();
+            self.is_restricted = is_restricted || self.is_restricted && has_retired;
         }
+        has_restricted_keys.store(self.is_restricted, Ordering::Relaxed);
     }
 
     fn secret_policy(&self) -> AuthPolicy {
@@ -156,6 +166,7 @@ fn finish_rotation(server: &Server, sources: &Mutex<Sources>) -> bool {
         return false;
     }
     sources.keys.drop_retired();
+    sources.read_users(server);
     sources.publish(server);
     tracing::info!("The cluster bus no longer accepts the removed passwords");
     true

@@ -149,6 +149,8 @@ fn the_import_stream_has_the_permissions_of_its_user() {
     assert!(!call_node(target, "ACL USERS").contains("evil"));
     assert!(call_node(target, "ACL LOG").contains("config|set"));
 
+    // An open target would accept the source as a member.
+    ok(target, "ACL SETUSER default -acl|setuser");
     ok(source, "CONFIG SET primaryuser mover primaryauth secret");
     ok(source, "SET {b}key value");
     migrate(source, target);

@@ -245,7 +245,7 @@ fn nodes_can_restart_between_the_steps_of_a_rotation() {
 fn members_need_neither_the_permissions_of_primaryuser_nor_config() {
     let settings = "--user repl on >weak +psync +replconf +ping --primaryuser repl \
                     --primaryauth weak --rename-command CONFIG ops-config";
-    for password in [PASSWORD, ""] {
+    for password in [PASSWORD, "--user default on nopass ~* &* +@all -flushall"] {
         let settings = format!("{settings} {password}");
         let (nodes, new) = (form::<2>(&settings), [start(&settings), start(&settings)]);
         let seed = address(&nodes[0]);
@@ -277,22 +277,35 @@ fn members_deliver_feeds_and_request_slots_without_primaryauth() {
     wait_for(first, "GET {a}key", "value");
 }
 
+/// Logs in as a member, with the key for the first password in `ACL LIST` if `hash` is `None`.
+fn log_in(node: &Server, client: &mut Client, hash: Option<&str>) -> bool {
+    let (id, rules) = (text(node, "CLUSTER MYID"), text(node, "ACL LIST"));
+    let key = PasswordKey::derive(hash.unwrap_or(&rules.split('#').nth(1).expect("a hash")[..64]));
+    let keys = [key];
+    let policy = AuthPolicy::default().with_passwords(keys.iter(), [].iter(), Admission::default());
+    let mut auth = |text: &str| client.call(&["AUTH", "cluster member", text]).to_string();
+    let message = format!("caller {id} {id} 7 {}", &auth("?")[1..]);
+    auth(&format!("{id} 7 {}", hex::encode(policy.prove(message.as_bytes())))).starts_with('+')
+}
+
+#[test]
+fn key_is_no_login_from_another_host_or_for_a_restricted_user() {
+    for (extra, is_accepted) in [
+        ("--cluster-announce-ip 127.0.0.1 --requirepass secret", true),
+        ("--cluster-announce-ip 127.0.0.2 --requirepass secret", false),
+        ("--cluster-announce-ip 127.0.0.1 --user default on >secret +@all -cluster|meet", false),
+    ] {
+        let node = start(extra);
+        assert_eq!(log_in(&node, &mut node.client(), None), is_accepted, "{extra}");
+    }
+}
+
 #[test]
 fn login_of_a_member_allows_no_administration() {
-    let [node] = &form(PASSWORD);
-    let (id, rules) = (text(node, "CLUSTER MYID"), text(node, "ACL LIST"));
-    let hash = &rules.split('#').nth(1).expect("a password")[..64];
-    let log_in = |client: &mut Client, keys: &[PasswordKey]| {
-        let mut auth = |text: &str| client.call(&["AUTH", "cluster member", text]).to_string();
-        let message = format!("caller {id} {id} 7 {}", &auth("?")[1..]);
-        let policy =
-            AuthPolicy::default().with_passwords(keys.iter(), [].iter(), Admission::default());
-        auth(&format!("{id} 7 {}", hex::encode(policy.prove(message.as_bytes()))))
-    };
+    let [node, _other] = &form(PASSWORD);
     let client = &mut node.client();
-    assert!(log_in(client, &[]).starts_with("-WRONGPASS"));
-    assert!(log_in(client, &[PasswordKey::derive("other")]).starts_with("-WRONGPASS"));
-    assert!(log_in(client, &[PasswordKey::derive(hash)]).starts_with('+'));
+    assert!(!log_in(node, client, Some("other")));
+    assert!(log_in(node, client, None));
     assert_eq!(call(client, "PING"), "+PONG");
     for line in [
         "SET key value",

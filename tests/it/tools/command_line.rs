@@ -4,8 +4,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use crate::admin::http::AdminServer;
+use crate::support::Server;
 use crate::support::commands::{assert_replies, call};
-use crate::support::{Server, wait_until};
 
 /// Runs the binary under the name `program`. Returns the exit code, standard output and standard
 /// error.
@@ -194,20 +194,12 @@ fn check_aof_behaves_like_the_valkey_tool_under_its_name() {
 }
 
 #[test]
-fn cluster_tool_names_primaryauth_if_replicas_cannot_authenticate() {
-    let nodes =
-        [(); 2].map(|()| Server::start(&["--cluster-enabled", "yes", "--requirepass", "pw"]));
-    let line = format!(
-        "cluster create --timeout 1 127.0.0.1:{} 127.0.0.1:{}",
-        nodes[0].port, nodes[1].port
-    );
-    // An earlier step may time out first. The next run continues from there.
-    let mut error = String::new();
-    wait_until("the tool waits for the replicas", || {
-        error = run(&line).2;
-        error.contains("to synchronize")
-    });
-    assert!(error.contains("primaryauth"), "{error}");
+fn cluster_with_a_password_forms_without_primaryauth() {
+    let options = "--cluster-enabled yes --requirepass pw --repl-diskless-sync-delay 0";
+    let nodes = [(); 2].map(|()| Server::start(&Vec::from_iter(options.split(' '))));
+    let line = format!("cluster create 127.0.0.1:{} 127.0.0.1:{}", nodes[0].port, nodes[1].port);
+    let (code, _, error) = run(&line);
+    assert_eq!(code, Some(0), "{error}");
 }
 
 #[test]

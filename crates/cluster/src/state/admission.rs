@@ -102,6 +102,12 @@ impl Cluster {
         }
     }
 
+    /// Returns `true` if this is the address of a member, or the source of an authenticated link.
+    pub fn is_member_host(&self, ip: &str) -> bool {
+        self.nodes.values().any(|it| it.address.ip == ip && !it.has_flag(NodeFlags::HANDSHAKE))
+            || self.links.values().any(|it| it.peer_ip == ip && it.proof != Proof::None)
+    }
+
     /// Returns `true` if some member has never proved a password.
     pub fn has_unproven_member(&self) -> bool {
         let excluded = NodeFlags::MYSELF | NodeFlags::HANDSHAKE | NodeFlags::PROVEN;

@@ -50,7 +50,10 @@ fn a_label_query_covers_all_shards_or_fails() {
     );
     // The cached connections are closed, and a new one has to log in.
     check(&mut second.client(), "ACL SETUSER link on >secret +@timeseries -@write +select %R~*");
-    check(&mut second.client(), "ACL SETUSER default -ts.shardquery\nCLIENT KILL TYPE normal");
+    check(
+        &mut second.client(),
+        "ACL SETUSER default -ts.shardquery -acl|setuser\nCLIENT KILL TYPE normal",
+    );
     check(&mut first.client(), "TS.QUERYINDEX l=1 => -ERR the node 127.0.0.1*");
     ok(&first, "CONFIG SET primaryuser link primaryauth secret");
     check(&mut first.client(), QUERIES);
