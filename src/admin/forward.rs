@@ -13,6 +13,7 @@ use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tsubame_cluster::NodeId;
 use tsubame_cluster::message::NodeFlags;
 use tsubame_cluster::node::Address;
+use tsubame_cluster::state::Proof;
 use tsubame_config::{Config, TlsAuthClients};
 use tsubame_transport::stream::Stream;
 
@@ -20,6 +21,7 @@ use super::auth::{Credentials, Login};
 use super::service::Peer;
 use crate::node::bus_auth;
 use crate::server::Server;
+use crate::server::member_auth::MemberAuth;
 
 /// Maximum number of forwarded requests at a time. It is half of the limit on all requests, so
 /// unresponsive nodes cannot starve the requests for this node.
@@ -67,8 +69,14 @@ pub(super) fn find_node(server: &Server, id: &str) -> Result<Option<Address>, Fo
     let id = NodeId::parse(id.as_bytes()).ok_or(ForwardError::UnknownNode)?;
     let node = handle.with_deferred_save(|cluster, _| {
         let node = cluster.node(cluster.find(&id)?);
-        let is_partial = bus_auth::protection(server, cluster) == Some("partial");
-        Some((node.flags, node.address.clone(), is_partial && !cluster.must_prove(node)))
+        let is_unproven = match bus_auth::protection(server, cluster) {
+            Some("partial") => !cluster.must_prove(node),
+            Some("none") => {
+                MemberAuth::of(server).current().is_enabled() && node.proof == Proof::None
+            }
+            _ => false,
+        };
+        Some((node.flags, node.address.clone(), is_unproven))
     });
     let (flags, address, is_unproven) = node.ok_or(ForwardError::UnknownNode)?;
     let unreachable = |reason| Err(io::Error::other(reason).into());

@@ -73,14 +73,13 @@ async fn check(
     }
 }
 
-/// Returns a login whose password this node has in clear text.
+/// Returns a login whose password this node has in clear text. `primaryauth` comes first, because a
+/// Redis member receives it anyway, and its user may have fewer permissions.
 fn own_credentials(server: &Server) -> Option<Credentials> {
     let password = server.config.requirepass.get().to_vec();
-    let is_valid = server.users.authenticate(DEFAULT_USER.as_bytes(), &password).is_some();
-    match is_valid && !password.is_empty() {
-        true => Some(Credentials { user: None, password }),
-        false => primary_credentials(server),
-    }
+    let is_valid = !password.is_empty()
+        && server.users.authenticate(DEFAULT_USER.as_bytes(), &password).is_some();
+    primary_credentials(server).or(is_valid.then_some(Credentials { user: None, password }))
 }
 
 async fn accepts(connection: &mut PeerConnection, login: &Credentials) -> Result<bool, PeerError> {

@@ -96,7 +96,13 @@ fn the_other_node_applies_its_own_acl_rules() {
 fn password_goes_only_to_a_node_that_has_proved_the_password_of_the_cluster() {
     let (pair, ping) = (Pair::start(&[]), json!([["PING"]]));
     assert_eq!(call_node(&pair.entry.server, "CONFIG SET requirepass secret"), "+OK");
-    assert_fails(&pair.forward(":secret", &ping), 403, "has not proved the password");
+    for value in ["no", "yes"] {
+        let line = format!("CONFIG SET cluster-bus-auth-required {value}");
+        assert_replies(&mut pair.entry.server.client(), &[("AUTH secret", "+OK"), (&line, "+OK")]);
+        wait_until("the batch is refused", || {
+            pair.forward(":secret", &ping).body.contains("has not proved the password")
+        });
+    }
     assert_eq!(call_node(&pair.other, "CONFIG SET requirepass secret"), "+OK");
     wait_until("the batch runs", || pair.forward(":secret", &ping).status == 200);
 }
