@@ -130,6 +130,8 @@ pub struct Node {
     /// The log has reported that published messages for the node are dropped.
     pub is_dropping_publishes: bool,
     pub loss_notice: LossNotice,
+    /// The node has sent a message on an inbound link since the local node started.
+    pub has_used_inbound: bool,
     /// The last message of the node showed that it is not a Tsubame server with RPC support.
     pub is_foreign: bool,
     /// What its last message has proved.
@@ -186,6 +188,7 @@ impl Node {
             inbound: None,
             is_dropping_publishes: false,
             loss_notice: LossNotice::Settled,
+            has_used_inbound: false,
             is_foreign: false,
             proof: Proof::None,
             wait_mode: WaitMode::Unknown,
@@ -219,6 +222,13 @@ impl Node {
     /// Returns `true` for a primary that owns slots. Only these vote on failures and in elections.
     pub fn is_voting(&self) -> bool {
         self.is_primary() && !self.slots.is_empty()
+    }
+
+    /// Redis and Valkey cannot be told, and a node that has never answered is still joining.
+    pub(crate) fn record_missed_publish(&mut self) {
+        if !self.is_foreign && self.data_received != 0 {
+            self.loss_notice = LossNotice::Due;
+        }
     }
 
     /// Returns the last time at which this or another node has had a heartbeat from the node. A

@@ -195,6 +195,33 @@ fn frozen_node_does_not_delay_publishers_and_disconnects_its_subscribers() {
     assert!(subscriber.read().expect("a message").to_string().ends_with("\"again\"]"));
 }
 
+#[test]
+fn node_that_has_missed_a_message_without_a_link_disconnects_its_subscribers() {
+    let options = "--cluster-enabled yes --cluster-node-timeout 1000 --cluster-bus-secret secret";
+    let [first, second] = [(); 2].map(|()| Server::start(&Vec::from_iter(options.split(' '))));
+    form_cluster(&[&first, &second]);
+    let mut subscriber = second.client();
+    subscriber.call(&["SUBSCRIBE", "news"]);
+    let links = call_node(&first, "CLUSTER LINKS");
+    let outbound = links.split("\"direction\", \"to\"").nth(1).expect("an outbound link");
+    let created = outbound.split("\"create-time\", ").nth(1).and_then(|it| it.split(',').next());
+    let created = created.expect("a time").to_owned();
+    second.while_stopped(|| {
+        // The stopped node cannot complete the handshake of a new link.
+        let has_link = || {
+            let links = call_node(&first, "CLUSTER LINKS");
+            links
+                .split("\"direction\", ")
+                .any(|it| it.starts_with("\"to\"") && it.contains(&created))
+        };
+        wait_until("the link is closed", || !has_link());
+        call_node(&first, "PUBLISH news lost");
+    });
+    let error = std::iter::repeat_with(|| subscriber.read()).find_map(Result::err);
+    let kind = error.expect("the messages end").kind();
+    assert!(matches!(kind, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{kind}");
+}
+
 /// The receiver runs for a small part of the time, so that the queue fills.
 #[test]
 fn node_that_is_slower_than_a_burst_loses_no_message() {

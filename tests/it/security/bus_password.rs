@@ -118,11 +118,19 @@ fn assert_refused(stranger: &Server, member: &Server) {
 /// Waits until a message travels in both directions between the first node and each other one.
 fn wait_for_messages(nodes: &[Server]) {
     for (from, to) in nodes[1..].iter().flat_map(|it| [(&nodes[0], it), (it, &nodes[0])]) {
-        let (mut publisher, mut subscriber) = (admin(from), admin(to));
-        call(&mut subscriber, "SUBSCRIBE news");
+        let subscribe = || {
+            let mut subscriber = admin(to);
+            call(&mut subscriber, "SUBSCRIBE news");
+            subscriber
+        };
+        let (mut publisher, mut subscriber) = (admin(from), subscribe());
         wait_until("a message arrives", || {
             call(&mut publisher, "PUBLISH news hello");
-            subscriber.has_reply()
+            if !subscriber.has_reply() {
+                return false;
+            }
+            // A message that was published before the link was up disconnects the subscriber.
+            subscriber.read().inspect_err(|_| subscriber = subscribe()).is_ok()
         });
     }
 }

@@ -21,7 +21,7 @@ use super::channel::{Channel, PolicyWatch, Reader, Writer, log_failure};
 use super::rpc::{self, RpcStream};
 use crate::handle::ClusterHandle;
 use crate::message::{DecodeError, FrameError, LIGHT_HEADER_LEN, Message, frame_len, peek_type};
-use crate::node::LinkId;
+use crate::node::{LinkId, NodeKey};
 use crate::state::{Handshake, PUBLISH_OVERHEAD_BYTES, QUEUED_BYTES_MAX, QueueState};
 
 /// Maximum message size on a link that is not yet associated with a node.
@@ -59,6 +59,8 @@ pub(super) struct SendQueue {
     pub(super) bulk: UnboundedReceiver<Arc<[u8]>>,
     /// Used to count the published messages that are dropped with the connection.
     pub(super) handle: Arc<ClusterHandle>,
+    /// The receiver of those messages.
+    pub(super) node: Option<NodeKey>,
 }
 
 impl Drop for SendQueue {
@@ -68,7 +70,12 @@ impl Drop for SendQueue {
             tracing::warn!(
                 "Dropped {count} published messages because their cluster link was closed"
             );
-            self.handle.with_deferred_save(|cluster, _| cluster.record_dropped_publishes(count));
+            self.handle.with_deferred_save(|cluster, _| {
+                cluster.record_dropped_publishes(count);
+                if let Some(node) = self.node {
+                    cluster.record_missed_publish(node);
+                }
+            });
         }
     }
 }

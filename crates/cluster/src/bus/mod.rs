@@ -330,7 +330,8 @@ impl Bus {
         let (urgent, urgent_rx) = mpsc::unbounded_channel();
         let (bulk, bulk_rx) = mpsc::unbounded_channel();
         let handle = self.handle.clone();
-        let send_queue = link::SendQueue { urgent: urgent_rx, bulk: bulk_rx, handle };
+        let node = handle.read(|cluster| cluster.link(link)?.node);
+        let send_queue = link::SendQueue { urgent: urgent_rx, bulk: bulk_rx, handle, node };
         let task = spawn(self.event_tx.clone(), self.handle.clone(), send_queue);
         self.links.insert(link, OpenLink { urgent, bulk, task });
     }

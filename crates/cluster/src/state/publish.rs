@@ -10,19 +10,24 @@ use std::sync::atomic::Ordering;
 use super::Cluster;
 use super::links::{Link, QUEUED_BYTES_MAX};
 use crate::message::{Body, Message, MessageType, NodeFlags};
-use crate::node::{LinkId, LossNotice, NodeKey};
+use crate::node::{LinkId, NodeKey};
 
 impl Cluster {
     /// Sends a published message to all other nodes, or to those of this shard if `sharded`.
     pub fn publish(&mut self, sharded: bool, channel: &[u8], message: &[u8]) {
         let shard = self.myself().shard;
-        let receivers: Vec<(NodeKey, LinkId, bool)> = (self.nodes())
-            .filter(|(_, node)| !node.has_flag(NodeFlags::MYSELF.union(NodeFlags::HANDSHAKE)))
-            .filter(|(_, node)| !sharded || node.shard == shard)
-            .filter_map(|(key, node)| {
-                Some((key, node.link?, node.has_flag(NodeFlags::LIGHT_PUBLISH)))
-            })
-            .collect();
+        let mut receivers: Vec<(NodeKey, LinkId, bool)> = Vec::new();
+        for (key, node) in &mut self.nodes {
+            if node.has_flag(NodeFlags::MYSELF.union(NodeFlags::HANDSHAKE))
+                || sharded && node.shard != shard
+            {
+                continue;
+            }
+            match node.link.filter(|link| self.links.get(link).is_some_and(|it| it.connected)) {
+                Some(link) => receivers.push((*key, link, node.has_flag(NodeFlags::LIGHT_PUBLISH))),
+                None => node.record_missed_publish(),
+            }
+        }
         if receivers.is_empty() {
             return;
         }
@@ -51,9 +56,7 @@ impl Cluster {
         let queued_bytes = link.queued_bytes();
         if self.drop_threshold(link).is_some_and(|bytes_max| queued_bytes > bytes_max) {
             let node = self.node_mut(key);
-            if !node.is_foreign {
-                node.loss_notice = LossNotice::Due;
-            }
+            node.record_missed_publish();
             if !std::mem::replace(&mut node.is_dropping_publishes, true) {
                 tracing::warn!("Dropping published messages for node {node}: it is not reading");
             }
@@ -83,6 +86,13 @@ impl Cluster {
         outbound.any(|link| {
             link.queued_bytes() > QUEUED_BYTES_MAX && self.drop_threshold(link).is_none()
         })
+    }
+
+    /// Makes the next ping tell a node that it has missed published messages.
+    pub fn record_missed_publish(&mut self, key: NodeKey) {
+        if let Some(node) = self.nodes.get_mut(&key) {
+            node.record_missed_publish();
+        }
     }
 
     /// Counts published messages that were still queued when their connection closed.

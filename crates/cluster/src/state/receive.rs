@@ -39,6 +39,9 @@ impl Cluster {
             }
             None => self.handle_light_message(link, &message.body),
         }
+        if let Some(key) = self.links.get(&link).filter(|it| it.inbound).and_then(|it| it.node) {
+            self.node_mut(key).has_used_inbound = true;
+        }
     }
 
     /// Counts a message that could not be decoded in the statistics.
@@ -201,7 +204,10 @@ impl Cluster {
     /// Updates the sender's state from the header of any full message.
     fn process_header(&mut self, sender: NodeKey, link: LinkId, header: &Header) {
         self.record_contact(sender);
-        if header.message_flags.intersects(MessageFlags::DROPPED_PUBLISHES) {
+        // After a restart, the notice is about the subscribers of the previous process.
+        if header.message_flags.intersects(MessageFlags::DROPPED_PUBLISHES)
+            && self.node(sender).has_used_inbound
+        {
             tracing::warn!(
                 "Node {} has dropped published messages for this node",
                 self.node(sender)
