@@ -238,7 +238,9 @@ class ClusterTests:
             for redis in [nodes[0], *nodes[2:]]:
                 redis("ACL", "SETUSER", "shop", *rules, "(+scan ~*)")
             nodes[0]("ACL", "SETUSER", "shop", "+@write")
-            nodes[0]("CONFIG", "SET", "requirepass", "secret")
+            for redis in nodes:
+                redis("CONFIG", "SET", "requirepass", "secret")
+            wait_until(lambda: b"cluster_bus_protection:password" in nodes[0]("CLUSTER", "INFO"))
             with self.page(address, "cluster", expected="Failed to load resource", http_credentials=login) as page:
                 expect(node_row(page, nodes[1])).to_contain_text("user rejected")
                 expect(page.get_by_role("group", name="Cluster totals")).to_contain_text(re.compile("5 of 6.*Keys≥ 100"))
