@@ -118,11 +118,19 @@ fn assert_refused(stranger: &Server, member: &Server) {
 /// Waits until a message travels in both directions between the first node and each other one.
 fn wait_for_messages(nodes: &[Server]) {
     for (from, to) in nodes[1..].iter().flat_map(|it| [(&nodes[0], it), (it, &nodes[0])]) {
-        let (mut publisher, mut subscriber) = (admin(from), admin(to));
-        call(&mut subscriber, "SUBSCRIBE news");
+        let subscribe = || {
+            let mut subscriber = admin(to);
+            call(&mut subscriber, "SUBSCRIBE news");
+            subscriber
+        };
+        let (mut publisher, mut subscriber) = (admin(from), subscribe());
         wait_until("a message arrives", || {
             call(&mut publisher, "PUBLISH news hello");
-            subscriber.has_reply()
+            if !subscriber.has_reply() {
+                return false;
+            }
+            // A message that was published before the link was up disconnects the subscriber.
+            subscriber.read().inspect_err(|_| subscriber = subscribe()).is_ok()
         });
     }
 }
@@ -164,7 +172,7 @@ fn member_can_introduce_a_node_without_the_password() {
 fn id_of_a_member_is_not_enough_for_gossip_or_consensus() {
     let [mut first, mut second] = form(PASSWORD);
     wait_for(&first, "CLUSTER INFO", "cluster_bus_protection:password");
-    let ids = [&second, &first].map(|node| text(node, "CLUSTER MYID")).concat();
+    let ids = [&first, &second].map(|node| text(node, "CLUSTER MYID"));
     second.kill();
     first.restart(&options(PASSWORD));
     second.start_again(&options(""));
@@ -172,12 +180,14 @@ fn id_of_a_member_is_not_enough_for_gossip_or_consensus() {
     assert!(text(&second, "CLUSTER INFO").contains("cluster_stats_messages_received:0"));
 
     // A member would get an error for this version of the messages.
-    let mut socket = TcpStream::connect(("127.0.0.1", first.port + 10_000)).expect("a listener");
-    socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("an open socket");
-    socket
-        .write_all(&[b"TSrp\0\0\0\x50", ids.as_bytes(), b"\0\0\0\x01\x63"].concat())
-        .expect("sent");
-    assert_eq!(socket.read(&mut [0]).unwrap_or(0), 0);
+    for caller in &ids {
+        let mut socket =
+            TcpStream::connect(("127.0.0.1", first.port + 10_000)).expect("a listener");
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("an open socket");
+        let request = format!("TSrp\0\0\0\x50{caller}{}\0\0\0\x01\x63", ids[0]);
+        socket.write_all(request.as_bytes()).expect("the request should be sent");
+        assert_eq!(socket.read(&mut [0]).unwrap_or(0), 0);
+    }
 
     // The steps of a downgrade.
     ok(&first, "CONFIG SET cluster-bus-auth-required no");
@@ -213,6 +223,22 @@ fn password_is_added_replaced_and_removed_one_node_at_a_time() {
 }
 
 #[test]
+fn consensus_works_while_only_some_nodes_have_the_password() {
+    let nodes = [(); 3].map(|()| start("--cluster-consistency strong"));
+    tool(&format!("create --replicas 2 {}", addresses(&nodes)));
+    // The first node, which has no password yet, stays a valid primary for the others.
+    for node in &nodes[1..] {
+        ok(node, "CONFIG SET requirepass secret");
+        wait_for_messages(&nodes);
+        wait_for(&nodes[0], "SET key value", "+OK");
+    }
+    ok(&nodes[0], "CONFIG SET requirepass secret");
+    wait_for_protection(&nodes, "password");
+    promote(&nodes[1]);
+    wait_for(&nodes[1], "SET key value", "+OK");
+}
+
+#[test]
 fn nodes_can_restart_between_the_steps_of_a_rotation() {
     let mut nodes = form::<2>(PASSWORD);
     nodes.iter().for_each(|node| ok(node, "ACL SETUSER default >next"));
@@ -227,7 +253,7 @@ fn nodes_can_restart_between_the_steps_of_a_rotation() {
 fn members_need_neither_the_permissions_of_primaryuser_nor_config() {
     let settings = "--user repl on >weak +psync +replconf +ping --primaryuser repl \
                     --primaryauth weak --rename-command CONFIG ops-config";
-    for password in [PASSWORD, ""] {
+    for password in [PASSWORD, "--user default on nopass ~* &* +@all -flushall"] {
         let settings = format!("{settings} {password}");
         let (nodes, new) = (form::<2>(&settings), [start(&settings), start(&settings)]);
         let seed = address(&nodes[0]);
@@ -259,22 +285,35 @@ fn members_deliver_feeds_and_request_slots_without_primaryauth() {
     wait_for(first, "GET {a}key", "value");
 }
 
+/// Logs in as a member, with the key for the first password in `ACL LIST` if `hash` is `None`.
+fn log_in(node: &Server, client: &mut Client, hash: Option<&str>) -> bool {
+    let (id, rules) = (text(node, "CLUSTER MYID"), text(node, "ACL LIST"));
+    let key = PasswordKey::derive(hash.unwrap_or(&rules.split('#').nth(1).expect("a hash")[..64]));
+    let keys = [key];
+    let policy = AuthPolicy::default().with_passwords(keys.iter(), [].iter(), Admission::default());
+    let mut auth = |text: &str| client.call(&["AUTH", "cluster member", text]).to_string();
+    let message = format!("caller {id} {id} 7 {}", &auth("?")[1..]);
+    auth(&format!("{id} 7 {}", hex::encode(policy.prove(message.as_bytes())))).starts_with('+')
+}
+
+#[test]
+fn key_is_no_login_from_another_host_or_for_a_restricted_user() {
+    for (extra, is_accepted) in [
+        ("--cluster-announce-ip 127.0.0.1 --requirepass secret", true),
+        ("--cluster-announce-ip 127.0.0.2 --requirepass secret", false),
+        ("--cluster-announce-ip 127.0.0.1 --user default on >secret +@all -cluster|meet", false),
+    ] {
+        let node = start(extra);
+        assert_eq!(log_in(&node, &mut node.client(), None), is_accepted, "{extra}");
+    }
+}
+
 #[test]
 fn login_of_a_member_allows_no_administration() {
-    let [node] = &form(PASSWORD);
-    let (id, rules) = (text(node, "CLUSTER MYID"), text(node, "ACL LIST"));
-    let hash = &rules.split('#').nth(1).expect("a password")[..64];
-    let log_in = |client: &mut Client, keys: &[PasswordKey]| {
-        let mut auth = |text: &str| client.call(&["AUTH", "cluster member", text]).to_string();
-        let message = format!("caller {id} {id} 7 {}", &auth("?")[1..]);
-        let policy =
-            AuthPolicy::default().with_passwords(keys.iter(), [].iter(), Admission::default());
-        auth(&format!("{id} 7 {}", hex::encode(policy.prove(message.as_bytes()))))
-    };
+    let [node, _other] = &form(PASSWORD);
     let client = &mut node.client();
-    assert!(log_in(client, &[]).starts_with("-WRONGPASS"));
-    assert!(log_in(client, &[PasswordKey::derive("other")]).starts_with("-WRONGPASS"));
-    assert!(log_in(client, &[PasswordKey::derive(hash)]).starts_with('+'));
+    assert!(!log_in(node, client, Some("other")));
+    assert!(log_in(node, client, None));
     assert_eq!(call(client, "PING"), "+PONG");
     for line in [
         "SET key value",
