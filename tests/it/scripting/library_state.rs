@@ -96,10 +96,11 @@ fn library_with_constants_and_helpers_stays_parallel() {
     let server = start_server("2", &[]);
     let clients = &mut connect(&server);
     load(&mut clients[0], "other", "local n = 0", "n = n + 1 return n");
-    let top_level = "local LIMITS, total = {}, 0 \
+    let top_level = "local LIMITS, total, MISSING = {}, 0, {err = 'MISSING key'} \
         for i = 1, 3 do LIMITS[i] = {max = i} total = total + i end \
         local function add(list, item) list[#list + 1] = item return list end";
-    let body = "local list, sum = setmetatable({}, {__index = LIMITS}), 0 \
+    let body = "if #keys == 0 then error(MISSING) end \
+        local list, sum = setmetatable({}, {__index = LIMITS}), 0 \
         for _, limit in ipairs(LIMITS) do add(list, limit.max) end \
         table.insert(keys, 'x') table.sort(list) rawset(args, 1, cjson.encode(LIMITS)) \
         table.foreach(list, function(_, n) sum = sum + n end) \
@@ -111,6 +112,7 @@ fn library_with_constants_and_helpers_stays_parallel() {
     // A call that needed the barrier would wait for this script.
     let mut holder = Holder::lock(&server, "held");
     for client in clients {
+        assert!(call(client, "FCALL f 0").starts_with("-MISSING key script: f, on "));
         assert_replies(client, &[("FCALL f 1 k", ":17"), ("FCALL f 1 k", ":17")]);
     }
     assert_eq!(holder.release(), "$-1");
