@@ -92,16 +92,25 @@ impl ServerError {
     pub(crate) fn mark_as_reply_to_script(&mut self) {
         // The server appends the position to an error that a script has raised.
         let is_raised = self.text.contains("@user_script") || self.text.contains("@user_function");
+        let has = |texts: &[&str]| texts.iter().any(|text| self.text.contains(text));
+        // Applications use the same codes for errors of their own, so the text decides.
         let is_refusal = match self.code() {
             // A script gets these only before its first write.
-            "READONLY" | "OOM" | "MISCONF" | "NOREPLICAS" => true,
+            "READONLY" => has(&["can't write against"]),
+            "OOM" => has(&["command not allowed"]),
+            "MISCONF" => has(&["RDB snapshots", "AOF file"]),
+            "NOREPLICAS" => has(&["good replicas", "good slaves"]),
             _ if is_raised => false,
-            // Applications use these words for errors of their own.
-            "TRYAGAIN" => self.text.contains("rehashing of slot"),
-            "LOADING" => self.text.contains("loading the dataset"),
-            "BUSY" => self.text.contains("is busy running"),
-            "MOVED" | "ASK" | "CROSSSLOT" | "CLUSTERDOWN" | "MASTERDOWN" | "NOSCRIPT"
-            | "NOAUTH" | "NOPERM" => true,
+            "MOVED" | "ASK" => self.message().starts_with(|it: char| it.is_ascii_digit()),
+            "TRYAGAIN" => has(&["rehashing of slot"]),
+            "CROSSSLOT" => has(&["hash to the same slot"]),
+            "CLUSTERDOWN" => has(&["cluster is down", "slot not served", "shard has no primary"]),
+            "MASTERDOWN" => has(&["Link with", "full sync is required", "not in sync with its"]),
+            "LOADING" => has(&["loading the dataset"]),
+            "BUSY" => has(&["is busy running"]),
+            "NOSCRIPT" => has(&["No matching script"]),
+            "NOAUTH" => has(&["Authentication required."]),
+            "NOPERM" => has(&["has no permissions to", "No permissions to access"]),
             _ => false,
         };
         self.may_follow_writes = !is_refusal;

@@ -337,6 +337,8 @@ async fn error_of_a_script_may_follow_its_writes(binary: &Path) {
         "error('no luck')",
         "redis.call('LPUSH', KEYS[1], 1)",
         "return redis.error_reply('TRYAGAIN later')",
+        "return redis.error_reply('CLUSTERDOWN backend')",
+        "return redis.error_reply('NOPERM not your order')",
         "error({err = 'CLUSTERDOWN of the application'})",
     ] {
         client.set("n", 0).await.unwrap();
