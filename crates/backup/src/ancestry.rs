@@ -19,6 +19,17 @@ pub struct Succession<'a> {
     pub is_branch: bool,
 }
 
+impl Ancestry {
+    /// Returns `true` if one has branched from the other, or both from the same history.
+    pub(crate) fn shares_history_with(&self, other: &Self) -> bool {
+        self.ids().any(|id| other.ids().any(|other| other == id))
+    }
+
+    fn ids(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.repl_id).chain(self.previous.as_ref().map(|(id, _)| id))
+    }
+}
+
 impl Catalog {
     /// Returns the successions that a restart, a failover or an assignment of slots has caused,
     /// oldest first.

@@ -24,6 +24,10 @@ const LATEST_TOLERANCE_MS: u64 = 10_000;
 /// learns late that it has been replaced.
 const CLUSTER_OVERLAP_MS_MAX: u64 = 5000;
 
+/// A replaced primary can go on writing for this long. After that, it counts as another deployment,
+/// such as one that has started from a copy of the files.
+const FAILOVER_OVERLAP_MS_MAX: u64 = 3_600_000;
+
 /// The number of concurrent reads of manifests.
 const READS_MAX: usize = 16;
 
@@ -94,13 +98,17 @@ impl Claim<'_> {
         })
     }
 
-    /// Returns `true` if both had a slot at the same time, for longer than a failover explains.
-    fn overlaps(&self, other: &Self) -> bool {
-        let is_cluster = self.timeline.node_id.is_some() && other.timeline.node_id.is_some();
+    /// Returns for how long both had a slot at the same time.
+    fn overlap_ms(&self, other: &Self) -> u64 {
         let overlap_ms =
             self.until_ms.min(other.until_ms).saturating_sub(self.from_ms.max(other.from_ms));
-        overlap_ms > if is_cluster { CLUSTER_OVERLAP_MS_MAX } else { 0 }
-            && self.slots.intersects(other.slots)
+        if overlap_ms > 0 && self.slots.intersects(other.slots) { overlap_ms } else { 0 }
+    }
+
+    /// Returns `true` if the overlap is longer than the clocks of a cluster explain.
+    fn overlaps(&self, other: &Self) -> bool {
+        let is_cluster = self.timeline.node_id.is_some() && other.timeline.node_id.is_some();
+        self.overlap_ms(other) > if is_cluster { CLUSTER_OVERLAP_MS_MAX } else { 0 }
     }
 
     /// Orders the claims of one slot. The best one is in force at `time_ms` and started last, as a
@@ -188,15 +196,20 @@ impl Catalog {
         windows
     }
 
-    /// Returns the IDs of the timelines that had slots of the timeline `id` at the same time,
-    /// except those that it has continued with all their writes, or that have continued it.
+    /// Returns the IDs of the timelines that had slots of the timeline `id` at the same time, unless
+    /// a switch or a failover between the two explains that.
     pub fn rivals(&self, id: &str) -> BTreeSet<String> {
         let (own, others): (Vec<_>, Vec<_>) = self.claims().partition(|it| it.timeline.id == id);
-        let is_rival = |other: &&Claim<'_>| {
-            own.iter().find(|own| own.overlaps(other)).is_some_and(|own| {
-                let pair = own.timeline.ancestry.as_ref().zip(other.timeline.ancestry.as_ref());
-                !pair.is_some_and(|(a, b)| self.has_all_writes(a, b) || self.has_all_writes(b, a))
+        let is_failover = |own: &Claim<'_>, other: &Claim<'_>| {
+            let pair = own.timeline.ancestry.as_ref().zip(other.timeline.ancestry.as_ref());
+            pair.is_some_and(|(a, b)| {
+                self.has_all_writes(a, b)
+                    || self.has_all_writes(b, a)
+                    || a.shares_history_with(b) && own.overlap_ms(other) <= FAILOVER_OVERLAP_MS_MAX
             })
+        };
+        let is_rival = |other: &&Claim<'_>| {
+            own.iter().any(|own| own.overlaps(other) && !is_failover(own, other))
         };
         others.iter().filter(is_rival).map(|it| it.timeline.id.clone()).collect()
     }
@@ -271,7 +284,7 @@ async fn load_one<T: DeserializeOwned>(
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::format::FileInfo;
+    use crate::format::{Ancestry, FileInfo};
 
     const LOW: (u16, u16) = (0, 99);
     const HIGH: (u16, u16) = (100, 16383);
@@ -331,6 +344,27 @@ pub(crate) mod tests {
         check(&catalog, Goal::At(23_000), "new@23000:0 other@23000:100");
         check(&catalog, Goal::Latest, "new@29000:0 other@30000:100");
         assert_eq!(catalog.windows(), [(11_000, 20_000), (23_000, 29_000)]);
+    }
+
+    #[test]
+    fn replaced_primary_is_a_rival_only_if_it_keeps_writing_for_long() {
+        let has_rival = |overlap_s: u64, previous: &str, offset: u64| {
+            let mut timelines =
+                [timeline("A", &[(10, 20 + overlap_s, ALL)]), timeline("B", &[(20, 9999, ALL)])];
+            for (timeline, previous) in timelines.iter_mut().zip([None, Some(previous)]) {
+                timeline.ancestry = Some(Ancestry {
+                    data_set: timeline.id.clone(),
+                    repl_id: timeline.id.clone(),
+                    previous: previous.map(|id| (id.to_owned(), offset)),
+                    write_offset: 100,
+                    ..Ancestry::default()
+                });
+            }
+            !catalog(&timelines).rivals("B").is_empty()
+        };
+        assert!(has_rival(1, "unrelated", 50) && has_rival(5000, "A", 50));
+        assert!(!has_rival(0, "unrelated", 50) && !has_rival(60, "A", 50));
+        assert!(!has_rival(5000, "A", 100));
     }
 
     #[test]
