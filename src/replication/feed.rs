@@ -17,7 +17,7 @@ use tsubame_cluster::role::Role;
 use tsubame_config::RdbFormat;
 use tsubame_storage::keyspace::may_have_member_ttls;
 use tsubame_storage::oplog::Reader;
-use tsubame_storage::rdb::Format;
+use tsubame_storage::rdb::{Format, Unsupported};
 use tsubame_transport::stream::Stream;
 
 use super::acks::AckParser;
@@ -493,7 +493,10 @@ impl ReplicaFeed {
             Err(_) => "the server is stopping".to_owned(),
         };
         *self.full_sync.lock() = FullSyncState::Failed;
-        let text = format!("cannot create a snapshot for this replica: {reason}");
+        let may_be_redis_7_4 = self.handshake.format() == Format::Redis10
+            && reason.contains(&Unsupported::FieldTtls.to_string());
+        let remedy = if may_be_redis_7_4 { ". For Redis 7.4, set rdb-format redis12" } else { "" };
+        let text = format!("cannot create a snapshot for this replica: {reason}{remedy}");
         self.send(write_half, format!("-ERR {text}\r\n").as_bytes()).await?;
         Err(io::Error::other(text))
     }

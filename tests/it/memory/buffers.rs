@@ -377,7 +377,7 @@ fn hash_field_ttls_select_a_format_that_can_hold_them() {
 
 #[test]
 fn increments_of_expiring_fields_reach_redis_7_without_hsetex() {
-    let primary = start(&[]);
+    let primary = start(&["--rdb-format", "redis12"]);
     let client = &mut primary.client();
     assert_replies(client, &[("HSET h f 1", ":1"), ("HEXPIREAT h 4000000000 FIELDS 1 f", "[:1]")]);
     let handshake: &[&[&str]] = &[&["REPLCONF", "listening-port", "1"], PSYNC[0], PSYNC[1]];

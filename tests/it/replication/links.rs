@@ -850,7 +850,9 @@ fn replica_that_may_be_too_old_for_field_ttls_is_refused_the_snapshot() {
     let primary = start("1");
     let client = &mut primary.client();
     assert_replies(client, &[("HSET h f v", ":1"), ("HEXPIRE h 1000 FIELDS 1 f", "[:1]")]);
-    for (format, port, expected) in [("auto", "1", "-ERR"), ("redis12", "2", "+FULLRESYNC")] {
+    for (format, port, expected) in
+        [("auto", "1", "set rdb-format redis12"), ("redis12", "2", "+FULLRESYNC")]
+    {
         assert_replies(client, &[(&format!("CONFIG SET rdb-format {format}"), "+OK")]);
         let mut replica = TcpStream::connect(("127.0.0.1", primary.port)).expect("a connection");
         let mut lines = BufReader::new(replica.try_clone().expect("a socket")).lines();
@@ -859,7 +861,7 @@ fn replica_that_may_be_too_old_for_field_ttls_is_refused_the_snapshot() {
         {
             write!(replica, "{request}\r\n").expect("sent");
             let reply = lines.by_ref().map_while(Result::ok).find(|line| !line.is_empty());
-            assert!(reply.as_ref().is_some_and(|it| it.starts_with(expected)), "{reply:?}");
+            assert!(reply.as_ref().is_some_and(|it| it.contains(expected)), "{reply:?}");
         }
     }
 }
