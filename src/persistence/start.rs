@@ -59,6 +59,7 @@ pub fn start(
     checkpoint::watch_config(server);
     journal::watch_config(server);
     let files = DataFiles::find(server)?;
+    Persistence::of(server).has_started_empty.store(files.is_empty(), Ordering::Relaxed);
     let jobs = Persistence::of(server)
         .job_receiver
         .lock()
@@ -132,6 +133,13 @@ impl DataFiles {
         Ok(Self { aof, rdb, journal, expiry_cutoff_ms })
     }
 
+    /// Returns `true` if there is nothing to load.
+    fn is_empty(&self) -> bool {
+        !self.aof.as_ref().is_some_and(AofStartup::exists)
+            && self.rdb.is_none()
+            && self.journal.path_to_replay().is_none()
+    }
+
     /// Returns the files that exist, in the order in which they are loaded.
     fn paths(&self, server: &Server) -> Vec<PathBuf> {
         if self.aof.as_ref().is_some_and(AofStartup::exists) {
@@ -148,10 +156,6 @@ impl DataFiles {
         server: &Arc<Server>,
         checkpoint: Option<UsableCheckpoint>,
     ) -> Result<(), StartError> {
-        let is_empty = !self.aof.as_ref().is_some_and(AofStartup::exists)
-            && self.rdb.is_none()
-            && self.journal.path_to_replay().is_none();
-        Persistence::of(server).has_started_empty.store(is_empty, Ordering::Relaxed);
         let needs_aof = self.aof.is_some();
         if let Some(aof) = self.aof.filter(|_| self.journal.path_to_replay().is_none()) {
             aof.run(server, self.rdb, checkpoint)?;

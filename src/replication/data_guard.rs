@@ -1,16 +1,18 @@
 //! Keeps a standalone replica from replacing the only copy of some data, after a restart. In a
 //! cluster or a group, the nodes decide this together.
 //!
-//! A `REPLICAOF` command starts a new link, which is never refused its first synchronization.
+//! The first synchronization after a `REPLICAOF` command is never refused.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use tsubame_base::sys::replace_file;
 use tsubame_transport::peer::{PeerConnection, PeerError, Reply};
 
+use super::primary_link::LinkError;
 use crate::persistence::Persistence;
 use crate::server::Server;
 use crate::server::replication::ReplId;
@@ -21,8 +23,10 @@ const EMPTY: &str = "empty";
 /// What this process knows about its own start.
 #[derive(Debug, Default)]
 pub struct DataGuard {
-    /// The generation of the link that the `replicaof` directive has started.
-    directive_link: OnceLock<u64>,
+    /// The generation of the link that the `replicaof` directive has started, and its address.
+    directive: OnceLock<(u64, String)>,
+    /// The generation of a link that waits for an operator, and the reason.
+    refusal: Mutex<Option<(u64, DataLoss)>>,
     /// A primary has sent data to this process.
     has_synchronized: AtomicBool,
 }
@@ -51,6 +55,20 @@ impl DataGuard {
         server.service()
     }
 
+    /// Returns the reason for which the current link refuses to synchronize, as INFO names it.
+    pub fn refusal(server: &Server) -> Option<&'static str> {
+        let (generation, loss) = (*Self::of(server).refusal.lock())?;
+        server.replication.is_current(generation).then_some(match loss {
+            DataLoss::PrimaryRestartedEmpty => "primary-restarted-empty",
+            DataLoss::StaleDirective => "stale-replicaof",
+        })
+    }
+
+    /// Lets the current link replace the data. Returns `false` if it has not refused that.
+    pub fn accept_loss(server: &Server) -> bool {
+        Self::refusal(server).is_some() && Self::of(server).refusal.lock().take().is_some()
+    }
+
     /// Returns the reply to `REPLCONF origin`.
     pub fn describe_origin(server: &Server) -> String {
         // In a chain, a replica gets its data back before it passes any on.
@@ -63,21 +81,28 @@ impl DataGuard {
 
 /// Must be called once, when the configuration has given the server its role.
 pub(super) fn record_start(server: &Server) {
-    if server.cluster().is_none() && server.replication.is_replica() {
-        DataGuard::of(server).directive_link.get_or_init(|| server.replication.primary_address().0);
+    if let Some(primary) = server.replication.primary().filter(|_| server.cluster().is_none()) {
+        let generation = server.replication.primary_address().0;
+        let address = format!("{}:{}", primary.host, primary.port);
+        DataGuard::of(server).directive.get_or_init(|| (generation, address));
     }
 }
 
-/// Must be called before a promotion. If a restart may undo it, records the history that ends here.
+/// Must be called before a promotion. If a restart may undo it, records the address of the directive
+/// and the history that ends here.
 pub(super) fn record_promotion(server: &Server) {
+    let Some((_, address)) = DataGuard::of(server).directive.get() else { return };
     let was_in_sync = server.replication.data_age_ms().is_some();
-    if DataGuard::of(server).directive_link.get().is_some() && was_in_sync && is_persistent(server)
-    {
+    if was_in_sync && is_persistent(server) {
         let (path, id) = (promotion_path(server), server.replication.history().id);
-        if let Err(error) = replace_file(&path, id.as_str().as_bytes()) {
+        if let Err(error) = replace_file(&path, format!("{address} {id}").as_bytes()) {
             tracing::warn!("Could not record the promotion in {}: {error}", path.display());
         }
     }
+}
+
+pub(super) fn record_refusal(server: &Server, generation: u64, loss: DataLoss) {
+    *DataGuard::of(server).refusal.lock() = Some((generation, loss));
 }
 
 /// Must be called when the server has the data of its primary.
@@ -115,13 +140,33 @@ pub(super) fn check_origin(
     }
 }
 
-/// Checks a full synchronization from the history `id`, for the link of `generation`. A primary
-/// with another history than at the promotion may have taken over since, as it does with Sentinel.
-pub(super) fn check_history(server: &Server, generation: u64, id: ReplId) -> Result<(), DataLoss> {
-    let is_stale = DataGuard::of(server).directive_link.get() == Some(&generation)
-        && server.engine.store.has_keys()
-        && std::fs::read(promotion_path(server)).is_ok_and(|it| ReplId::parse(&it) == Some(id));
-    if is_stale { Err(DataLoss::StaleDirective) } else { Ok(()) }
+/// Fails if the link of `generation` comes from a directive that a promotion has outdated. That is
+/// not so if the other server shows that it has taken over again, as it does with Sentinel.
+pub(super) async fn check_directive(
+    server: &Server,
+    generation: u64,
+    connection: &mut PeerConnection,
+) -> Result<(), LinkError> {
+    let Some(left) = history_left_at_promotion(server, generation) else { return Ok(()) };
+    let info = match connection.request(&["INFO", "replication"]).await? {
+        Reply::Bulk(text) => String::from_utf8_lossy(&text).into_owned(),
+        answer if answer.is_error("NOPERM") || answer.is_error("ERR") => String::new(),
+        answer => return Err(LinkError::Rejected { command: "INFO", answer }),
+    };
+    // An idle primary replaces its ID and has no previous one. A restart keeps the old one as that.
+    let is_later = |field: &str| {
+        let id = info.lines().find_map(|line| ReplId::parse(line.strip_prefix(field)?.as_bytes()));
+        id.is_some_and(|id| id != left && id != ReplId::NONE)
+    };
+    let has_taken_over = is_later("master_replid:") && is_later("master_replid2:");
+    if has_taken_over { Ok(()) } else { Err(DataLoss::StaleDirective.into()) }
+}
+
+fn history_left_at_promotion(server: &Server, generation: u64) -> Option<ReplId> {
+    let (_, address) = DataGuard::of(server).directive.get().filter(|it| it.0 == generation)?;
+    let record = std::fs::read_to_string(promotion_path(server)).ok()?;
+    let id = record.strip_prefix(address.as_str())?.strip_prefix(' ')?;
+    ReplId::parse(id.as_bytes()).filter(|_| server.engine.store.has_keys())
 }
 
 fn is_persistent(server: &Server) -> bool {

@@ -16,7 +16,7 @@ use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
 use tsubame_transport::stream::Stream;
 
 use super::apply::StreamReceiver;
-use super::data_guard::{self, DataLoss, Origin};
+use super::data_guard::{self, DataGuard, DataLoss, Origin};
 use super::direct_link::DirectLink;
 use super::peer::{connect, primary_credentials};
 use super::{backoff, primary_settings, primary_users};
@@ -46,9 +46,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// While attempts to connect keep failing for one reason, only one in this interval is logged.
 const REPEATED_LOG_INTERVAL: Duration = Duration::from_secs(10);
-
-/// How often a replica that refuses to lose its data repeats the reason.
-const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How often a link that may not connect yet checks again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -115,6 +112,7 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
         has_sent_failover,
         logged_failure: None,
         origin: None,
+        accepts_loss: false,
     };
     let mut failed_syncs = 0;
     loop {
@@ -161,14 +159,7 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
                 tracing::error!("Not replicating: {error}");
                 link.needs_full_sync = true;
             }
-            // The refusal is final, because the primary would look intact after its next restart.
-            LinkError::DataLoss(_) => loop {
-                tracing::error!(
-                    "Refusing to replace the data of this replica: {error}. To keep the data, run \
-                     REPLICAOF NO ONE. To discard it, then run REPLICAOF {host} {port}"
-                );
-                tokio::time::sleep(REFUSAL_LOG_INTERVAL).await;
-            },
+            LinkError::DataLoss(loss) => link.wait_until_accepted(loss).await,
             LinkError::ColdRead => {
                 tracing::warn!("Requesting a full synchronization: {error}");
                 link.needs_full_sync = true;
@@ -219,6 +210,8 @@ struct PrimaryLink {
     logged_failure: Option<(Instant, String)>,
     /// The origin of the primary at the last synchronization of this link.
     origin: Option<Origin>,
+    /// An operator has allowed the next synchronization after a refusal.
+    accepts_loss: bool,
 }
 
 /// The primary's reply to PSYNC.
@@ -297,6 +290,20 @@ impl PrimaryLink {
         self.needs_full_sync = action() == UnsupportedCommand::Resync;
     }
 
+    /// Stays disconnected until a `REPLICAOF` command. A retry could not replace that, because an
+    /// emptied primary looks intact after its next restart.
+    async fn wait_until_accepted(&mut self, loss: DataLoss) {
+        data_guard::record_refusal(&self.server, self.generation, loss);
+        tracing::error!(
+            "Refusing to replace the data of this replica: {loss}. To keep the data, run REPLICAOF \
+             NO ONE. To discard it, run REPLICAOF with the address of the primary"
+        );
+        while DataGuard::refusal(&self.server).is_some() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.accepts_loss = true;
+    }
+
     async fn replicate(&mut self, host: &str, port: u16) -> Result<(), LinkError> {
         // A load that the previous link started may still change the offset and the AOF.
         while Persistence::of(&self.server).is_replacing_data() {
@@ -318,8 +325,12 @@ impl PrimaryLink {
             true => data_guard::ask_origin(&mut connection).await?,
             false => Origin::default(),
         };
-        if let Some(last) = &self.origin {
-            data_guard::check_origin(&self.server, last, &origin)?;
+        match &self.origin {
+            _ if self.accepts_loss => {}
+            Some(last) => data_guard::check_origin(&self.server, last, &origin)?,
+            None => {
+                data_guard::check_directive(&self.server, self.generation, &mut connection).await?
+            }
         }
         let db = match self.send_psync(&mut connection).await? {
             PsyncReply::Continue(id) => {
@@ -338,14 +349,13 @@ impl PrimaryLink {
                 return Err(LinkError::PrimaryLostData);
             }
             PsyncReply::FullResync { id, offset } => {
-                data_guard::check_history(&self.server, self.generation, id)?;
                 // After a forced failover, the new primary may lack some of this server's writes.
                 complete_failover(&self.server);
                 tracing::info!("Full resync from primary: {id}:{offset}");
                 self.full_sync(&mut connection, id, offset).await?
             }
         };
-        self.origin = Some(origin);
+        (self.origin, self.accepts_loss) = (Some(origin), false);
         data_guard::record_sync(&self.server);
         self.apply(connection, db, is_tsubame).await
     }

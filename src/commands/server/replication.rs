@@ -214,7 +214,11 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let host = String::from_utf8_lossy(args.at(1)).into_owned();
     let is_same = (server.replication.primary())
         .is_some_and(|current| current.host.eq_ignore_ascii_case(&host) && current.port == port);
-    if is_same {
+    if is_same && DataGuard::accept_loss(server) {
+        tracing::info!("REPLICAOF {host}:{port} may now replace the data {origin}");
+        cx.reply.ok();
+        return Ok(());
+    } else if is_same {
         tracing::info!(
             "REPLICAOF would result into synchronization with the primary we are already connected with. No operation performed."
         );

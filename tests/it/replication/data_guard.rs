@@ -1,7 +1,7 @@
 //! A restart does not make a standalone replica discard the only copy of some data.
 
 use super::links::{OPTIONS, replicaof, start, wait_for};
-use crate::support::commands::{assert_replies, call};
+use crate::support::commands::{assert_replies, call, info};
 use crate::support::{Server, wait_until};
 
 const SAVE: &[&str] = &["--save", "3600 1"];
@@ -13,15 +13,16 @@ fn start_replica(primary: &Server, options: &[&str]) -> Server {
     replica
 }
 
-fn wait_for_refusal(replica: &Server, cause: &str) {
-    wait_until("the replica refuses", || replica.log().contains(cause));
+fn wait_for_refusal(replica: &Server, reason: &str) {
+    let (client, field) = (&mut replica.client(), format!("replica_sync_refused:{reason}"));
+    wait_until("the replica refuses", || call(client, "INFO replication").contains(&field));
 }
 
 /// Follows the advice of the log for discarding the data.
 fn discard_data(replica: &Server, primary: &Server) {
-    assert_eq!(call(&mut replica.client(), "REPLICAOF NO ONE"), "+OK");
     replicaof(replica, primary);
     wait_for(replica, primary);
+    assert!(!call(&mut replica.client(), "INFO replication").contains("replica_sync_refused"));
 }
 
 #[test]
@@ -31,7 +32,7 @@ fn persistent_replica_keeps_its_data_if_the_primary_restarts_empty() {
     let (replica, cache) = (start_replica(&primary, SAVE), start_replica(&primary, &[]));
     primary.restart(OPTIONS);
     call(&mut primary.client(), "SET new 2");
-    wait_for_refusal(&replica, "restarted without its data");
+    wait_for_refusal(&replica, "primary-restarted-empty");
     assert_replies(&mut replica.client(), &[("KEYS *", r#"["old"]"#)]);
     discard_data(&replica, &primary);
     for server in [replica, cache] {
@@ -79,11 +80,18 @@ fn promoted_replica_keeps_its_writes_despite_its_directive() {
     let mut server = Server::start(&options);
     wait_for(&server, &primary);
     assert_replies(&mut server.client(), &[("REPLICAOF NO ONE", "+OK"), ("SET later 1", "+OK")]);
-    for restarts in 1..=2 {
-        server.restart(&options);
-        wait_until("it refuses", || server.log().matches("was promoted").count() == restarts);
-        assert_replies(&mut server.client(), &[("REPLICAOF NO ONE", "+OK"), ("DBSIZE", ":1")]);
-    }
+    server.restart(&options);
+    wait_for_refusal(&server, "stale-replicaof");
+    assert_replies(&mut server.client(), &[("REPLICAOF NO ONE", "+OK"), ("DBSIZE", ":1")]);
+
+    // Without replicas, the old primary starts a new history.
+    let client = &mut primary.client();
+    let id = info(client, "replication", "master_replid");
+    call(client, "CONFIG SET repl-backlog-ttl 1");
+    wait_until("the ID changes", || info(client, "replication", "master_replid") != id);
+    server.restart(&options);
+    wait_for_refusal(&server, "stale-replicaof");
+    assert_replies(&mut server.client(), &[("KEYS *", r#"["later"]"#)]);
     call(&mut primary.client(), "SET k 1");
     discard_data(&server, &primary);
     assert_replies(&mut server.client(), &[("KEYS *", r#"["k"]"#)]);

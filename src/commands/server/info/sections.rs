@@ -14,6 +14,7 @@ use crate::dispatch::ticks_per_second;
 use crate::node::shutdown::Shutdown;
 use crate::persistence::Persistence;
 use crate::persistence::save::unsaved_changes;
+use crate::replication::DataGuard;
 use crate::server::replication::{LinkState, Primary, ReplId};
 use crate::server::{PauseKind, RejectReason};
 
@@ -359,6 +360,9 @@ fn write_replica_fields(out: &mut InfoWriter<'_>, primary: &Primary, end: u64) {
     out.field("slave_read_only", u8::from(config.replica_read_only.get()));
     out.field("replica_announced", u8::from(config.replica_announced.get()));
     out.field("replica_promotion_blocker", blocker.map_or("none", |blocker| blocker.name()));
+    if let Some(reason) = DataGuard::refusal(out.server) {
+        out.field("replica_sync_refused", reason);
+    }
     if let Some(halt) = out.server.replication.halt() {
         out.field("replica_halted_command", halt.command);
         out.field("replica_halted_offset", halt.offset);
