@@ -36,16 +36,18 @@ pub(super) fn with_code(line: &[u8]) -> Vec<u8> {
 
 /// The error handler of all scripts. Converts the error to a table and adds its source position.
 pub(super) fn error_handler(frame: &mut Frame<'_>) -> LuaResult {
-    if frame.kind(1) == LuaType::Table {
+    if is_protected(frame, 1) {
+        // All scripts share this table, so it must not receive the position.
+        frame.push_copy(1);
+        return Ok(1);
+    } else if frame.kind(1) == LuaType::Table {
         // The table may be a constant of a library, so a copy receives the position.
         frame.push_table(0, 4);
-        for field in [&b"err"[..], b"ignore_error_stats_update"] {
-            frame.raw_get_field(1, field);
-            frame.raw_set_field(-2, field);
-        }
-        if is_protected(frame, 1) {
-            // A read-only table is reported without a position.
-            return Ok(1);
+        frame.push_nil();
+        while frame.next(1) {
+            frame.push_copy(-2);
+            frame.insert(-2);
+            frame.raw_set(-4);
         }
     } else {
         let mut message = b"ERR ".to_vec();
