@@ -42,11 +42,13 @@ pub enum Executed {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerError {
     text: Arc<str>,
+    /// The reply may come from a script that had already written.
+    may_follow_writes: bool,
 }
 
 impl ServerError {
     pub(crate) fn new(text: &[u8]) -> Self {
-        Self { text: String::from_utf8_lossy(text).into() }
+        Self { text: String::from_utf8_lossy(text).into(), may_follow_writes: false }
     }
 
     /// Returns the error code, which is the first word of the reply, such as `ERR`, `WRONGTYPE` or
@@ -85,11 +87,45 @@ impl ServerError {
         Some((slot, NodeAddr::from_redirect(fields.next()?, origin)?))
     }
 
+    /// Notes that this is the reply to a script that may write. Unless it is one of the server's
+    /// refusals, the script may have raised or returned it after its writes.
+    pub(crate) fn mark_as_reply_to_script(&mut self) {
+        // The server appends the position to an error that a script has raised.
+        let is_raised = self.text.contains("@user_script") || self.text.contains("@user_function");
+        let has = |texts: &[&str]| texts.iter().any(|text| self.text.contains(text));
+        // Applications use the same codes for errors of their own, so the text decides.
+        let is_refusal = match self.code() {
+            // A script gets these only before its first write.
+            "READONLY" => has(&["can't write against"]),
+            "OOM" => has(&["command not allowed"]),
+            "MISCONF" => has(&["RDB snapshots", "AOF file"]),
+            "NOREPLICAS" => has(&["good replicas", "good slaves"]),
+            _ if is_raised => false,
+            "MOVED" | "ASK" => self.message().starts_with(|it: char| it.is_ascii_digit()),
+            "TRYAGAIN" => has(&["rehashing of slot"]),
+            "CROSSSLOT" => has(&["hash to the same slot"]),
+            "CLUSTERDOWN" => has(&["cluster is down", "slot not served", "shard has no primary"]),
+            "MASTERDOWN" => has(&["Link with", "full sync is required", "not in sync with its"]),
+            "LOADING" => has(&["loading the dataset"]),
+            "BUSY" => has(&["is busy running"]),
+            "NOSCRIPT" => has(&["No matching script"]),
+            "NOAUTH" => has(&["Authentication required."]),
+            "NOPERM" => has(&["has no permissions to", "No permissions to access"]),
+            _ => false,
+        };
+        self.may_follow_writes = !is_refusal;
+    }
+
+    pub(crate) fn may_follow_writes(&self) -> bool {
+        self.may_follow_writes
+    }
+
     pub(crate) fn is_temporary(&self) -> bool {
-        matches!(
-            self.code(),
-            "TRYAGAIN" | "LOADING" | "CLUSTERDOWN" | "MASTERDOWN" | "BUSY" | "READONLY"
-        )
+        !self.may_follow_writes
+            && matches!(
+                self.code(),
+                "TRYAGAIN" | "LOADING" | "CLUSTERDOWN" | "MASTERDOWN" | "BUSY" | "READONLY"
+            )
     }
 
     /// Returns `true` if the node knows no owner of the slot, for example because it has been
@@ -269,7 +305,8 @@ impl Error {
     /// Returns whether the command may have been executed.
     ///
     /// An error reply counts as [`Executed::No`], because servers reject a command as a whole.
-    /// Scripts are an exception: a script may have made writes before it raised an error.
+    /// The error of a script or function counts as [`Executed::Maybe`], because it can follow
+    /// writes, unless the server is known to have refused the call.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -284,6 +321,7 @@ impl Error {
                 Executed::Maybe
             }
             Error::Partial { .. } => Executed::Maybe,
+            Error::Server(error) if error.may_follow_writes => Executed::Maybe,
             Error::Convert { .. } | Error::Decode(_) | Error::Unconfirmed { .. } => Executed::Yes,
             _ => Executed::No,
         }

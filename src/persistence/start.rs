@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use tsubame_base::shard::WakeSet;
@@ -58,6 +59,7 @@ pub fn start(
     checkpoint::watch_config(server);
     journal::watch_config(server);
     let files = DataFiles::find(server)?;
+    Persistence::of(server).has_started_empty.store(files.is_empty(), Ordering::Relaxed);
     let jobs = Persistence::of(server)
         .job_receiver
         .lock()
@@ -129,6 +131,13 @@ impl DataFiles {
         };
         let expiry_cutoff_ms = journal.open(server, expiry_cutoff_ms(server));
         Ok(Self { aof, rdb, journal, expiry_cutoff_ms })
+    }
+
+    /// Returns `true` if there is nothing to load.
+    fn is_empty(&self) -> bool {
+        !self.aof.as_ref().is_some_and(AofStartup::exists)
+            && self.rdb.is_none()
+            && self.journal.path_to_replay().is_none()
     }
 
     /// Returns the files that exist, in the order in which they are loaded.

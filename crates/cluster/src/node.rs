@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::message::{InSyncList, NodeFlags, Ports, Predecessor};
 use super::settings::{ClientAnnounce, Millis};
+use super::state::Proof;
 use super::{NodeId, SlotSet};
 
 /// A key into the node table. Unlike the node ID, it does not change at the end of a handshake.
@@ -68,6 +69,15 @@ impl WaitMode {
     }
 }
 
+/// Whether a node knows that published messages for it were dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LossNotice {
+    /// It has missed nothing, or has answered the ping that told it.
+    Settled,
+    Due,
+    Sent,
+}
+
 /// A node of the cluster, as seen by this node. Times are monotonic.
 #[derive(Debug, Clone)]
 pub struct Node {
@@ -119,8 +129,13 @@ pub struct Node {
     pub inbound: Option<LinkId>,
     /// The log has reported that published messages for the node are dropped.
     pub is_dropping_publishes: bool,
+    pub loss_notice: LossNotice,
+    /// The node has sent a message on an inbound link since the local node started.
+    pub has_used_inbound: bool,
     /// The last message of the node showed that it is not a Tsubame server with RPC support.
     pub is_foreign: bool,
+    /// What its last message has proved.
+    pub proof: Proof,
     pub wait_mode: WaitMode,
     /// The newest known list of this primary.
     pub in_sync: Option<InSyncList>,
@@ -174,7 +189,10 @@ impl Node {
             link: None,
             inbound: None,
             is_dropping_publishes: false,
+            loss_notice: LossNotice::Settled,
+            has_used_inbound: false,
             is_foreign: false,
+            proof: Proof::None,
             wait_mode: WaitMode::Unknown,
             in_sync: None,
             direct_list_serial: 0,
@@ -207,6 +225,13 @@ impl Node {
     /// Returns `true` for a primary that owns slots. Only these vote on failures and in elections.
     pub fn is_voting(&self) -> bool {
         self.is_primary() && !self.slots.is_empty()
+    }
+
+    /// Redis and Valkey cannot be told, and a node that has never answered is still joining.
+    pub(crate) fn record_missed_publish(&mut self) {
+        if !self.is_foreign && self.data_received != 0 {
+            self.loss_notice = LossNotice::Due;
+        }
     }
 
     /// Returns the last time at which this or another node has had a heartbeat from the node. A

@@ -9,7 +9,7 @@ use tsubame_cluster::role::{Role, Upstream};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::replication::{FailoverError, abort_failover, request_role, start_failover};
+use crate::replication::{DataGuard, FailoverError, abort_failover, request_role, start_failover};
 use crate::server::replication::{
     Failover, FailoverState, NATIVE_CAPA, REPLAY_SETTINGS, RdbFilter, ReplicaState, SyncRequest,
     TSUBAME_CAPA,
@@ -214,7 +214,11 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let host = String::from_utf8_lossy(args.at(1)).into_owned();
     let is_same = (server.replication.primary())
         .is_some_and(|current| current.host.eq_ignore_ascii_case(&host) && current.port == port);
-    if is_same {
+    if is_same && DataGuard::accept_loss(server) {
+        tracing::info!("REPLICAOF {host}:{port} may now replace the data {origin}");
+        cx.reply.ok();
+        return Ok(());
+    } else if is_same {
         tracing::info!(
             "REPLICAOF would result into synchronization with the primary we are already connected with. No operation performed."
         );
@@ -331,6 +335,11 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 let settings = cx.server.config.get(&names.map(str::as_bytes).collect::<Vec<_>>());
                 cx.reply.array(2 * settings.len());
                 settings.into_iter().flat_map(<[_; 2]>::from).for_each(|it| cx.reply.bulk(&it));
+                return Ok(());
+            }
+            // Specific to Tsubame: whether this server has restarted without its data.
+            b"origin" => {
+                cx.reply.simple(&DataGuard::describe_origin(cx.server));
                 return Ok(());
             }
             b"rdb-only" => handshake.rdb_only = parse_i64(value) == Some(1),

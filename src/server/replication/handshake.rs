@@ -25,7 +25,7 @@ pub struct ReplicaHandshake {
     pub supports_eof: bool,
     /// `capa psync2`: the replica accepts a new replication ID in `+CONTINUE`.
     pub supports_psync2: bool,
-    /// The challenge that a member of a replication group has yet to answer.
+    /// The challenge that another member has yet to answer.
     pub challenge: Option<String>,
     /// The replica's cluster node ID.
     pub node: Option<NodeId>,
@@ -106,7 +106,13 @@ impl ReplicaHandshake {
             (_, Format::Redis11 | Format::Redis10) => None,
             // `redis-cli --rdb` gets the format of the server's own RDB file.
             _ if self.rdb_only => Some(configured),
-            // Redis 7.4 has the same handshake as older versions, which cannot load this data.
+            // Redis 7.4 has the same handshake as older versions, which would delete their data and
+            // then fail to load this. Only `rdb-format` can tell.
+            (_, Format::Redis17 | Format::Valkey80 | Format::Valkey80Plain)
+                if self.is_foreign() =>
+            {
+                None
+            }
             _ => Some(Format::Redis12),
         };
         RdbFormats {

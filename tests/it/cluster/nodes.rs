@@ -1,7 +1,7 @@
 //! Tests of cluster nodes as real processes: discovery, convergence, redirection and malformed bus
 //! input. One test includes a Valkey node.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -168,7 +168,7 @@ fn dropped_messages(server: &Server) -> usize {
 
 /// A publisher that waited for the node timeout would time out.
 #[test]
-fn frozen_node_does_not_delay_publishers() {
+fn frozen_node_does_not_delay_publishers_and_disconnects_its_subscribers() {
     let ([first, second], mut subscriber) = start_publishing_pair();
     let (client, message) = (&mut first.client(), "x".repeat(1 << 20));
     let limit =
@@ -183,11 +183,43 @@ fn frozen_node_does_not_delay_publishers() {
     let dropped = dropped_messages(&first);
     // The limit of the queue falls from 256 MB to 32 MB after a second.
     assert!((10..250).contains(&dropped), "{dropped}");
-    for _ in dropped..280 {
-        subscriber.read().expect("a queued message");
-    }
-    client.call(&["PUBLISH", "news", "again"]);
+    let error = std::iter::repeat_with(|| subscriber.read()).find_map(Result::err);
+    let kind = error.expect("the messages end").kind();
+    assert!(matches!(kind, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{kind}");
+    let mut subscriber = second.client();
+    subscriber.call(&["SUBSCRIBE", "later"]);
+    wait_until("messages arrive again", || {
+        client.call(&["PUBLISH", "later", "again"]);
+        subscriber.has_reply()
+    });
     assert!(subscriber.read().expect("a message").to_string().ends_with("\"again\"]"));
+}
+
+#[test]
+fn node_that_has_missed_a_message_without_a_link_disconnects_its_subscribers() {
+    let options = "--cluster-enabled yes --cluster-node-timeout 1000 --cluster-bus-secret secret";
+    let [first, second] = [(); 2].map(|()| Server::start(&Vec::from_iter(options.split(' '))));
+    form_cluster(&[&first, &second]);
+    let mut subscriber = second.client();
+    subscriber.call(&["SUBSCRIBE", "news"]);
+    let links = call_node(&first, "CLUSTER LINKS");
+    let outbound = links.split("\"direction\", \"to\"").nth(1).expect("an outbound link");
+    let created = outbound.split("\"create-time\", ").nth(1).and_then(|it| it.split(',').next());
+    let created = created.expect("a time").to_owned();
+    second.while_stopped(|| {
+        // The stopped node cannot complete the handshake of a new link.
+        let has_link = || {
+            let links = call_node(&first, "CLUSTER LINKS");
+            links
+                .split("\"direction\", ")
+                .any(|it| it.starts_with("\"to\"") && it.contains(&created))
+        };
+        wait_until("the link is closed", || !has_link());
+        call_node(&first, "PUBLISH news lost");
+    });
+    let error = std::iter::repeat_with(|| subscriber.read()).find_map(Result::err);
+    let kind = error.expect("the messages end").kind();
+    assert!(matches!(kind, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{kind}");
 }
 
 /// The receiver runs for a small part of the time, so that the queue fills.

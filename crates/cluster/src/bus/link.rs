@@ -21,8 +21,8 @@ use super::channel::{Channel, PolicyWatch, Reader, Writer, log_failure};
 use super::rpc::{self, RpcStream};
 use crate::handle::ClusterHandle;
 use crate::message::{DecodeError, FrameError, LIGHT_HEADER_LEN, Message, frame_len, peek_type};
-use crate::node::LinkId;
-use crate::state::{PUBLISH_OVERHEAD_BYTES, QUEUED_BYTES_MAX, QueueState};
+use crate::node::{LinkId, NodeKey};
+use crate::state::{Handshake, PUBLISH_OVERHEAD_BYTES, QUEUED_BYTES_MAX, QueueState};
 
 /// Maximum message size on a link that is not yet associated with a node.
 const UNKNOWN_PEER_MESSAGE_MAX: usize = 1 << 20;
@@ -59,6 +59,8 @@ pub(super) struct SendQueue {
     pub(super) bulk: UnboundedReceiver<Arc<[u8]>>,
     /// Used to count the published messages that are dropped with the connection.
     pub(super) handle: Arc<ClusterHandle>,
+    /// The receiver of those messages.
+    pub(super) node: Option<NodeKey>,
 }
 
 impl Drop for SendQueue {
@@ -68,7 +70,12 @@ impl Drop for SendQueue {
             tracing::warn!(
                 "Dropped {count} published messages because their cluster link was closed"
             );
-            self.handle.with_deferred_save(|cluster, _| cluster.record_dropped_publishes(count));
+            self.handle.with_deferred_save(|cluster, _| {
+                cluster.record_dropped_publishes(count);
+                if let Some(node) = self.node {
+                    cluster.record_missed_publish(node);
+                }
+            });
         }
     }
 }
@@ -129,6 +136,7 @@ pub(super) struct Target {
     /// The TLS context, or `None` if the bus does not use TLS.
     pub(super) tls: io::Result<Option<Arc<TlsContext>>>,
     pub(super) policy: PolicyWatch,
+    pub(super) handshake: Handshake,
 }
 
 /// Opens an outbound connection and serves it.
@@ -139,7 +147,7 @@ pub(super) async fn connect(
     handle: Arc<ClusterHandle>,
     send_queue: SendQueue,
 ) {
-    let opening = Channel::open(|| open_stream(&target), target.policy.clone());
+    let opening = Channel::open(|| open_stream(&target), target.policy.clone(), target.handshake);
     let channel = match timeout(target.timeout, opening).await {
         Ok(channel) => channel,
         Err(elapsed) => Err(AuthError::Io(elapsed.into())),
@@ -158,7 +166,7 @@ pub(super) async fn connect(
             return;
         }
     };
-    if events.send(Event::Connected(link)).await.is_ok() {
+    if events.send(Event::Connected(link, channel.proof())).await.is_ok() {
         serve(link, channel, events, handle, send_queue).await;
     }
 }
@@ -229,7 +237,8 @@ pub(super) async fn serve(
             let (len, message) = read_message(link, &mut reader, &handle).await?;
             unyielded_bytes += len;
             let Some(message) = message else { continue };
-            if events.send(Event::Message { link, len, message }).await.is_err() {
+            let proof = reader.proof();
+            if events.send(Event::Message { link, len, message, proof }).await.is_err() {
                 return Err::<(), LinkError>(LinkError::Closed);
             }
         }

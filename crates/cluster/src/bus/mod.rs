@@ -9,6 +9,7 @@
 
 mod auth;
 mod channel;
+mod keys;
 mod link;
 mod listen;
 mod rpc;
@@ -24,8 +25,8 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-pub use auth::AuthPolicy;
 pub use channel::PolicyWatch;
+pub use keys::{AuthPolicy, PASSWORDS_MAX, PasswordKey, RETIRED_PASSWORDS_MAX, fingerprint};
 pub use link::probe_port;
 pub use listen::bind;
 pub use rpc::RpcStream;
@@ -37,7 +38,7 @@ use super::handle::ClusterHandle;
 use super::message::Message;
 use super::node::LinkId;
 use super::settings::{ClusterSettings, Millis};
-use super::state::{Output, ReplState, ReplicaLink, SiteRole, TICK};
+use super::state::{Applicant, Output, Proof, ReplState, ReplicaLink, SiteRole, TICK};
 use tsubame_transport::stream::Stream;
 use tsubame_transport::ticker::Ticker;
 use tsubame_transport::tls::TlsContext;
@@ -63,6 +64,12 @@ pub trait BusHost: Send + Sync + 'static {
     /// Returns the authentication policy for bus connections.
     fn auth_policy(&self) -> PolicyWatch;
 
+    /// Returns `true` if protected mode refuses a connection from this address.
+    fn is_protected_from(&self, peer: SocketAddr) -> bool;
+
+    /// Starts to check whether a node has the password of this one, and meets it if so.
+    fn check_applicant(&self, applicant: Applicant);
+
     /// Returns `true` if a failure to write `nodes.conf` is not fatal
     /// (`cluster-config-save-behavior best-effort`).
     fn is_save_best_effort(&self) -> bool;
@@ -81,6 +88,9 @@ pub trait BusHost: Send + Sync + 'static {
 
     /// Delivers a message that was published on another node to local subscribers.
     fn deliver_published(&self, sharded: bool, channel: &[u8], message: &[u8]);
+
+    /// Disconnects the local subscribers, so that they know that they have missed messages.
+    fn disconnect_subscribers(&self);
 
     /// Wakes the publishers that were waiting because of backpressure.
     fn resume_publishers(&self);
@@ -108,8 +118,8 @@ pub trait BusHost: Send + Sync + 'static {
 
 enum Event {
     Accepted { channel: Box<Channel>, peer: SocketAddr, local: SocketAddr },
-    Connected(LinkId),
-    Message { link: LinkId, len: usize, message: Message },
+    Connected(LinkId, Proof),
+    Message { link: LinkId, len: usize, message: Message, proof: Proof },
     Closed(LinkId),
     Rpc(Box<RpcStream>),
 }
@@ -214,8 +224,10 @@ impl Bus {
         let handle = self.handle.clone();
         let host = &self.host;
         let (repl_state, replica_links) = (host.repl_state(), host.replica_links());
+        let admission = host.auth_policy().borrow().admission();
         let (mut accepted, mut closed) = (Vec::new(), Vec::new());
         let outputs = handle.with_outputs(|cluster, now| {
+            cluster.set_admission(admission);
             cluster.set_repl_state(repl_state);
             cluster.set_replica_links(&replica_links);
             for event in events {
@@ -228,8 +240,12 @@ impl Bus {
                         );
                         accepted.push((link, *channel));
                     }
-                    Event::Connected(link) => cluster.on_connected(now, link),
-                    Event::Message { link, len, message } => {
+                    Event::Connected(link, proof) => {
+                        cluster.set_proof(link, proof);
+                        cluster.on_connected(now, link);
+                    }
+                    Event::Message { link, len, message, proof } => {
+                        cluster.set_proof(link, proof);
                         cluster.on_message(now, link, len, &message);
                     }
                     Event::Closed(link) => {
@@ -266,12 +282,14 @@ impl Bus {
             Output::Connect { link, ip, port } => {
                 let (source, timeout) = (self.source, connect_timeout(&*self.host));
                 let (tls, policy) = (self.host.tls(), self.host.auth_policy());
+                let handshake = self.handle.read(|cluster| cluster.handshake_for(link));
                 self.open_link(link, |events, handle, send_queue| {
-                    let target = link::Target { ip, port, source, timeout, tls, policy };
+                    let target = link::Target { ip, port, source, timeout, tls, policy, handshake };
                     tokio::spawn(link::connect(link, target, events, handle, send_queue))
                         .abort_handle()
                 });
             }
+            Output::CheckApplicant(applicant) => self.host.check_applicant(applicant),
             Output::Close { link } => {
                 self.links.remove(&link);
             }
@@ -285,6 +303,7 @@ impl Bus {
             Output::Publish { sharded, channel, message } => {
                 self.host.deliver_published(sharded, &channel, &message);
             }
+            Output::PublishesMissed => self.host.disconnect_subscribers(),
             Output::SlotsLost(slots) => self.host.slots_lost(&slots),
             Output::SlotsMoved(slots) => self.host.slots_moved(&slots),
             Output::RoleChanged => self.host.role_changed(),
@@ -307,7 +326,8 @@ impl Bus {
         let (urgent, urgent_rx) = mpsc::unbounded_channel();
         let (bulk, bulk_rx) = mpsc::unbounded_channel();
         let handle = self.handle.clone();
-        let send_queue = link::SendQueue { urgent: urgent_rx, bulk: bulk_rx, handle };
+        let node = handle.read(|cluster| cluster.link(link)?.node);
+        let send_queue = link::SendQueue { urgent: urgent_rx, bulk: bulk_rx, handle, node };
         let task = spawn(self.event_tx.clone(), self.handle.clone(), send_queue);
         self.links.insert(link, OpenLink { urgent, bulk, task });
     }
@@ -364,7 +384,7 @@ async fn accept(
                 }
                 let (host, events) = (host.clone(), events.clone());
                 let task = tokio::spawn(async move {
-                    match handshake(socket, &*host).await.map(Box::new) {
+                    match handshake(socket, peer, &*host).await.map(Box::new) {
                         // Sending fails only after the loop has ended.
                         Ok(channel) => {
                             drop(events.send(Event::Accepted { channel, peer, local }).await);
@@ -387,13 +407,21 @@ async fn accept(
 
 async fn handshake(
     socket: tokio::net::TcpStream,
+    peer: SocketAddr,
     host: &dyn BusHost,
 ) -> Result<Channel, AuthError> {
     // A failure only affects latency.
     let _ = socket.set_nodelay(true);
     let handshakes = async {
-        let stream = Stream::accept_node(socket, host.tls()?).await?;
-        Channel::accept(stream, host.auth_policy()).await
+        let tls = host.tls()?;
+        let has_certificate = tls.is_some();
+        let stream = Stream::accept_node(socket, tls).await?;
+        let channel = Channel::accept(stream, host.auth_policy()).await?;
+        let is_anonymous = !has_certificate && channel.proof() == Proof::None;
+        if is_anonymous && host.is_protected_from(peer) {
+            return Err(AuthError::Protected);
+        }
+        Ok(channel)
     };
     timeout(connect_timeout(host), handshakes).await.map_err(io::Error::from)?
 }

@@ -18,6 +18,7 @@
 //! - A node that owns slots is flagged as a primary.
 
 mod admin;
+mod admission;
 mod authority;
 mod claims;
 mod cron;
@@ -54,6 +55,7 @@ use std::sync::Arc;
 use rand::{SeedableRng, rngs::StdRng};
 
 pub use admin::{AdminError, SetSlot};
+pub use admission::{Admission, Applicant, Handshake, Proof};
 pub use authority::{Assignment, Authority};
 pub use cron::TICK;
 pub use election::ReplState;
@@ -86,6 +88,8 @@ pub enum Output {
     Close {
         link: LinkId,
     },
+    /// Call [`Cluster::meet`] for this node if its client port needs the password of this one.
+    CheckApplicant(Applicant),
     /// Send an encoded message. The bytes are shared, so a broadcast is encoded once. `is_bulk`
     /// marks published messages, which have lower priority than all others.
     Send {
@@ -99,6 +103,8 @@ pub enum Output {
         channel: Vec<u8>,
         message: Vec<u8>,
     },
+    /// Published messages have not reached this node. Its subscribers must be disconnected.
+    PublishesMissed,
     /// Another shard has taken these slots from ours. Their remaining keys must be deleted.
     SlotsLost(SlotSet),
     /// These slots have changed owner or become unassigned. Subscribers to their shard channels
@@ -215,7 +221,7 @@ struct Pacing {
     observers: u64,
     /// [`Node::orphan_since`] may be set for some node.
     tracks_orphans: bool,
-    /// The earliest time for the next warning about a node without consensus support.
+    /// The earliest time for the next warning about a refused node.
     next_refusal_warning: Millis,
 }
 
@@ -231,6 +237,7 @@ pub struct Cluster {
     next_key: u32,
     myself: NodeKey,
     authority: Authority,
+    admission: Admission,
     slots: SlotTable,
     transfers: SlotTransfers,
     current_epoch: u64,
@@ -291,6 +298,7 @@ impl Cluster {
             next_key: 0,
             myself: NodeKey(0),
             authority: Authority::Gossip,
+            admission: Admission::default(),
             slots: SlotTable {
                 owners: vec![None; SLOTS as usize],
                 unclaimed: SlotSet::new(),

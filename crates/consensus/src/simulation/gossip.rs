@@ -56,6 +56,8 @@ impl Gossip {
                 Output::ResumeWrites => server.resume_writes(),
                 Output::SiteRoleChanged(role) => server.site_role_changed(role),
                 Output::Publish { .. }
+                | Output::PublishesMissed
+                | Output::CheckApplicant(_)
                 | Output::AwaitedReplicasChanged
                 | Output::SlotsLost(_)
                 | Output::SlotsMoved(_) => {}
