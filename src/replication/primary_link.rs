@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+use tsubame_cluster::NodeId;
 use tsubame_config::{RdbFormat, UnsupportedCommand, VALKEY_VERSION};
 use tsubame_storage::extension::UnknownExtension;
 use tsubame_transport::log_protocol_error;
@@ -16,9 +17,10 @@ use tsubame_transport::peer::{PeerConnection, PeerError, Reply, Transfer};
 use tsubame_transport::stream::Stream;
 
 use super::apply::StreamReceiver;
+use super::data_guard::{self, DataLoss, Origin};
 use super::direct_link::DirectLink;
-use super::peer::{connect, primary_credentials};
-use super::{backoff, primary_settings, primary_users};
+use super::peer::connect;
+use super::{backoff, login, primary_settings, primary_users};
 use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::Persistence;
 use crate::persistence::full_sync::FullSync;
@@ -27,7 +29,7 @@ use crate::replication::abort_failover;
 use crate::replication::failover::complete_failover;
 use crate::replication::role::{record_repl_id_in_aof, should_replace_restarted_primary};
 use crate::server::Server;
-use crate::server::member_auth::{self, CHALLENGE_REQUEST, Login, MEMBER_USER};
+use crate::server::member_auth::{self, Scope};
 use crate::server::replication::{Halt, LinkState, NATIVE_CAPA, ReplId, TSUBAME_CAPA};
 
 /// The delay before reconnecting after a failure.
@@ -45,6 +47,9 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// While attempts to connect keep failing for one reason, only one in this interval is logged.
 const REPEATED_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often a replica that refuses to lose its data repeats the reason.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How often a link that may not connect yet checks again.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -83,6 +88,8 @@ pub(super) enum LinkError {
          these to the configuration of this server: {0}"
     )]
     Settings(String),
+    #[error(transparent)]
+    DataLoss(#[from] DataLoss),
     #[error("the primary has changed")]
     Replaced,
 }
@@ -108,6 +115,7 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
         needs_full_sync,
         has_sent_failover,
         logged_failure: None,
+        origin: None,
     };
     let mut failed_syncs = 0;
     loop {
@@ -154,6 +162,14 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
                 tracing::error!("Not replicating: {error}");
                 link.needs_full_sync = true;
             }
+            // The refusal is final, because the primary would look intact after its next restart.
+            LinkError::DataLoss(_) => loop {
+                tracing::error!(
+                    "Refusing to replace the data of this replica: {error}. To keep the data, run \
+                     REPLICAOF NO ONE. To discard it, then run REPLICAOF {host} {port}"
+                );
+                tokio::time::sleep(REFUSAL_LOG_INTERVAL).await;
+            },
             LinkError::ColdRead => {
                 tracing::warn!("Requesting a full synchronization: {error}");
                 link.needs_full_sync = true;
@@ -202,6 +218,8 @@ struct PrimaryLink {
     has_sent_failover: bool,
     /// When a failed attempt was last logged, and its error.
     logged_failure: Option<(Instant, String)>,
+    /// The origin of the primary at the last synchronization of this link.
+    origin: Option<Origin>,
 }
 
 /// The primary's reply to PSYNC.
@@ -297,7 +315,14 @@ impl PrimaryLink {
         let is_tsubame = self.handshake(&mut connection, (host, port)).await?;
         primary_settings::check(&self.server, &mut connection, is_tsubame).await?;
         primary_users::copy_if_replacing(&self.server, (host, port)).await;
-        match self.send_psync(&mut connection).await? {
+        let origin = match is_tsubame && self.server.cluster().is_none() {
+            true => data_guard::ask_origin(&mut connection).await?,
+            false => Origin::default(),
+        };
+        if let Some(last) = &self.origin {
+            data_guard::check_origin(&self.server, last, &origin)?;
+        }
+        let db = match self.send_psync(&mut connection).await? {
             PsyncReply::Continue(id) => {
                 complete_failover(&self.server);
                 if let Some(id) = id {
@@ -305,22 +330,25 @@ impl PrimaryLink {
                     record_repl_id_in_aof(&self.server);
                 }
                 tracing::info!("Successful partial resynchronization with primary.");
-                self.apply(connection, self.server.replication.selected_db(), is_tsubame).await
+                self.server.replication.selected_db()
             }
             PsyncReply::FullResync { offset, .. }
                 if !self.needs_full_sync
                     && should_replace_restarted_primary(&self.server, offset) =>
             {
-                Err(LinkError::PrimaryLostData)
+                return Err(LinkError::PrimaryLostData);
             }
             PsyncReply::FullResync { id, offset } => {
+                data_guard::check_history(&self.server, self.generation, id)?;
                 // After a forced failover, the new primary may lack some of this server's writes.
                 complete_failover(&self.server);
                 tracing::info!("Full resync from primary: {id}:{offset}");
-                let db = self.full_sync(&mut connection, id, offset).await?;
-                self.apply(connection, db, is_tsubame).await
+                self.full_sync(&mut connection, id, offset).await?
             }
-        }
+        };
+        self.origin = Some(origin);
+        data_guard::record_sync(&self.server);
+        self.apply(connection, db, is_tsubame).await
     }
 
     /// Authenticates and announces this replica's capabilities. Waits for each reply, because Redis
@@ -346,10 +374,7 @@ impl PrimaryLink {
             return Err(LinkError::Rejected { command: "PING", answer: reply });
         }
         self.log_step("Primary replied to PING, replication can continue...");
-        match member_auth::is_used(&self.server) {
-            true => self.log_in_as_member(connection, address).await?,
-            false => self.authenticate(connection).await?,
-        }
+        self.log_in(connection, address).await?;
         let port = match config.replica_announce_port.get() {
             0 if config.tls_replication.get() && config.tls_port.get() != 0 => {
                 config.tls_port.get()
@@ -376,27 +401,29 @@ impl PrimaryLink {
         self.wait_for_term(connection).await.map(|()| is_tsubame)
     }
 
-    async fn log_in_as_member(
+    async fn log_in(
         &self,
         connection: &mut PeerConnection,
         address: (&str, u16),
     ) -> Result<(), LinkError> {
-        let status = |reply| match reply {
-            Reply::Status(text) => Ok(text),
-            answer => Err(LinkError::Rejected { command: "AUTH", answer }),
-        };
-        let challenge =
-            status(connection.request(&["AUTH", MEMBER_USER, CHALLENGE_REQUEST]).await?)?;
-        let login = Login::new(&self.server, address, challenge).ok_or(LinkError::Stranger)?;
-        let proof = status(connection.request(&["AUTH", MEMBER_USER, &login.password()]).await?)?;
-        if login.is_confirmed_by(&proof) { Ok(()) } else { Err(LinkError::Stranger) }
-    }
-
-    async fn authenticate(&self, connection: &mut PeerConnection) -> Result<(), LinkError> {
-        let Some(credentials) = primary_credentials(&self.server) else { return Ok(()) };
-        connection.authenticate(&credentials).await.map_err(|error| match error {
+        let to_link_error = |error| match error {
             PeerError::Rejected(text) => LinkError::Auth(text),
             error => error.into(),
+        };
+        if !member_auth::is_required_of_replicas(&self.server) {
+            return login::log_in(&self.server, connection, address).await.map_err(to_link_error);
+        }
+        let primary = self.primary_at(address).ok_or(LinkError::Stranger)?;
+        let login = login::log_in_as_member(&self.server, connection, Scope::Replication, primary);
+        if login.await.map_err(to_link_error)? { Ok(()) } else { Err(LinkError::Stranger) }
+    }
+
+    /// Returns the ID of this node's primary, if it has the address that was dialed.
+    fn primary_at(&self, dialed: (&str, u16)) -> Option<NodeId> {
+        self.server.cluster()?.read(|cluster| {
+            let primary = cluster.node(cluster.myself().replica_of?);
+            let port = primary.address.data_port(cluster.settings().tls_replication);
+            ((&*primary.address.ip, port) == dialed).then_some(primary.id)
         })
     }
 

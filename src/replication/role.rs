@@ -25,7 +25,7 @@ pub fn request_role(server: &Server, log: &mut PendingWrites, new: Role) {
             Effect::Follow { is_same_node } => server.follow(new.clone(), is_same_node),
             Effect::ReleaseClients => release_clients(server, log),
             Effect::Promote { term } => promote(server, log, term),
-            Effect::ClaimSlots => claim_slots(server, log),
+            Effect::ClaimSlots => claim_slots(server, log, new.term()),
             Effect::StartTerm(term) => start_term(server, log, term),
         }
     }
@@ -51,6 +51,7 @@ fn promote(server: &Server, log: &mut PendingWrites, term: Option<u64>) {
         tracing::warn!("Becoming a primary by request although {reason}");
     }
     let has_diverged = server.replication.halt().is_some_and(|halt| halt.has_diverged);
+    super::data_guard::record_promotion(server);
     server.promote(term);
     if server.status.has_used_replay_time.swap(false, Ordering::Relaxed) {
         // The other replicas have used their own clocks, so they need a full synchronization.
@@ -62,11 +63,11 @@ fn promote(server: &Server, log: &mut PendingWrites, term: Option<u64>) {
     server.update_log_state(log);
 }
 
-fn claim_slots(server: &Server, log: &mut PendingWrites) {
+fn claim_slots(server: &Server, log: &mut PendingWrites, term: Option<u64>) {
     let Some(cluster) = server.cluster() else { return };
     let claimed = cluster.with_deferred_save(|cluster, now| {
         // `PSYNC FAILOVER` promotes a server without the consent of the cluster.
-        cluster.role(None).filter(|role| !role.is_replica())?;
+        cluster.role(term).filter(|role| !role.is_replica())?;
         let is_elected = cluster.is_elected();
         cluster.on_promoted(now);
         Some(is_elected)

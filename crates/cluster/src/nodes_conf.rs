@@ -67,6 +67,8 @@ pub struct NodesConf {
     /// The former addresses of the nodes at which other nodes have answered.
     pub lost_addresses: Vec<(NodeId, Address)>,
     pub site_role: Option<SiteRole>,
+    /// The standby replicas of this shard that have been silent since a takeover in another zone.
+    pub unheard_standbys: Vec<NodeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -180,11 +182,19 @@ impl NodesConf {
             let ids: Vec<_> = self.removed.iter().map(NodeId::as_str).collect();
             out.push_str(&format!(" removedNodes {}", ids.join(",")));
         }
+        let proven = self.nodes.iter().filter(|node| node.flags.intersects(NodeFlags::PROVEN));
+        let proven = Vec::from_iter(proven.map(|node| node.id.as_str()));
+        if !proven.is_empty() {
+            out.push_str(&format!(" provenNodes {}", proven.join(",")));
+        }
         for (id, Address { ip, port, bus_port, .. }) in &self.lost_addresses {
             out.push_str(&format!(" lostAddress {id}={ip}:{port}@{bus_port}"));
         }
         if let Some(role) = self.site_role {
             out.push_str(&format!(" siteRole {}", role.name()));
+        }
+        for id in &self.unheard_standbys {
+            out.push_str(&format!(" unheardStandby {id}"));
         }
         out.push('\n');
         out
@@ -245,10 +255,15 @@ impl NodesConf {
             } else if pair[0].eq_ignore_ascii_case("removedNodes") {
                 let ids = pair[1].split(',').map(|id| NodeId::parse(id.as_bytes()));
                 self.removed = ids.collect::<Option<_>>()?;
+            } else if pair[0].eq_ignore_ascii_case("provenNodes") {
+                let proven = self.nodes.iter_mut().filter(|it| pair[1].contains(it.id.as_str()));
+                proven.for_each(|node| node.flags.insert(NodeFlags::PROVEN));
             } else if pair[0].eq_ignore_ascii_case("lostAddress") {
                 let (id, address) = pair[1].split_once('=').filter(|it| !it.1.contains(','))?;
                 self.lost_addresses
                     .push((NodeId::parse(id.as_bytes())?, parse_address(address)?.0));
+            } else if pair[0].eq_ignore_ascii_case("unheardStandby") {
+                self.unheard_standbys.push(NodeId::parse(pair[1].as_bytes())?);
             } else if pair[0].eq_ignore_ascii_case("siteRole") {
                 self.site_role = Some(SiteRole::parse(pair[1].as_bytes())?);
             } else {

@@ -17,11 +17,13 @@ mod eviction;
 mod feed;
 mod full_disk;
 mod key_migration;
+mod library_state;
 mod operator;
 mod plan;
 mod pubsub;
 mod search;
 mod shared_config;
+mod site;
 mod sketches;
 mod tier;
 mod time_series;
@@ -61,6 +63,12 @@ fn features_in_random_combination_lose_no_data() {
 #[ignore = "slow"]
 fn features_in_a_replication_group_lose_no_data() {
     run_seed(plan::GROUP_SEED);
+}
+
+#[test]
+#[ignore = "slow"]
+fn features_with_a_standby_site_lose_no_data() {
+    run_seed(plan::SITE_SEED);
 }
 
 fn run_seed(seed: u64) {

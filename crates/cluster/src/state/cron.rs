@@ -4,7 +4,7 @@ use rand::Rng;
 
 use super::{Cluster, Output};
 use crate::message::{HeartbeatKind, NodeFlags};
-use crate::node::{LinkId, Node, NodeKey};
+use crate::node::{LinkId, LossNotice, Node, NodeKey};
 use crate::settings::Millis;
 
 /// The interval at which [`Cluster::tick`] must be called.
@@ -56,7 +56,10 @@ impl Cluster {
         self.resend_paused_offset();
         match self.is_managed() {
             true => self.apply_assignments(),
-            false => self.handle_replica_migration(),
+            false => {
+                self.leave_shard_if_replaced();
+                self.handle_replica_migration();
+            }
         }
         self.check_repl_role();
         if !self.health.ok {
@@ -67,7 +70,7 @@ impl Cluster {
     /// Requests a role change if the server's role differs from the cluster's. The server always
     /// starts as a primary, and an earlier request may have failed.
     fn check_repl_role(&mut self) {
-        let should_be_primary = self.myself().is_primary() && !self.is_standby()
+        let should_be_primary = self.myself().is_primary() && !self.is_standby(self.repl.term)
             || self.failover.promotion_epoch.is_some();
         if self.repl.is_primary != should_be_primary {
             self.outputs.push(Output::RoleChanged);
@@ -180,7 +183,7 @@ impl Cluster {
             true => node.heartbeat_received,
             false => node.last_seen(),
         };
-        self.now.saturating_sub(last_contact) > interval
+        self.now.saturating_sub(last_contact) > interval || node.loss_notice == LossNotice::Due
     }
 
     /// Resets a link that seems broken, sends a ping when one is due, and flags the node PFAIL

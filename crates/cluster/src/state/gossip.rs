@@ -2,12 +2,12 @@
 
 use rand::Rng;
 
-use super::{Authority, Cluster};
+use super::{Authority, Cluster, Proof};
 use crate::NodeId;
 use crate::message::{
     Body, Extension, Gossip, Header, HeartbeatKind, Message, MessageFlags, NodeFlags,
 };
-use crate::node::{Address, LinkId, NodeKey};
+use crate::node::{Address, LinkId, LossNotice, NodeKey};
 use crate::settings::{ClientAnnounce, Millis};
 
 /// Minimum number of gossip entries in a heartbeat, if the cluster has enough nodes.
@@ -33,7 +33,10 @@ impl Cluster {
             ports: me.address.ports(self.settings.tls_cluster),
             flags: me.flags,
             cluster_ok: self.is_ok(),
-            message_flags: self.message_flags() | self.in_sync_flags() | MessageFlags::RPC,
+            message_flags: self.message_flags()
+                | self.in_sync_flags()
+                | MessageFlags::RPC
+                | MessageFlags::PASSWORD_KEYS,
         };
         Message { header: Some(Box::new(header)), body }
     }
@@ -61,16 +64,28 @@ impl Cluster {
             return;
         };
         let (receiver, inbound, now) = (state.node, state.inbound, self.now);
+        let mut flags = MessageFlags::EXTENSIONS;
+        let is_authenticated = state.proof != Proof::None;
         let mut supports_extensions = state.supports_extensions;
         if let Some(node) = receiver.and_then(|key| self.nodes.get_mut(&key)) {
             supports_extensions |= node.has_flag(NodeFlags::EXTENSIONS);
             match heartbeat_kind {
-                HeartbeatKind::Ping if !inbound => node.ping_sent = now,
+                HeartbeatKind::Ping if !inbound => {
+                    node.ping_sent = now;
+                    if node.loss_notice != LossNotice::Settled {
+                        node.loss_notice = LossNotice::Sent;
+                        flags |= MessageFlags::DROPPED_PUBLISHES;
+                    }
+                }
                 HeartbeatKind::Meet if !inbound => node.meet_sent = now,
                 _ => {}
             }
         }
-        let gossip = self.pick_gossip(receiver);
+        let mut gossip = self.pick_gossip(receiver);
+        if !is_authenticated {
+            // Redis and Valkey would adopt the unknown flag.
+            gossip.iter_mut().for_each(|entry| entry.flags.remove(NodeFlags::PROVEN));
+        }
         // Another node may have taken the address of an outbound link.
         let identified = receiver.filter(|_| inbound);
         let mut extensions = Vec::new();
@@ -87,7 +102,7 @@ impl Cluster {
         });
         if let Some(header) = &mut message.header {
             // Advertise support for extensions even if this message has none.
-            header.message_flags = header.message_flags.union(MessageFlags::EXTENSIONS);
+            header.message_flags = header.message_flags.union(flags);
         }
         if heartbeat_kind == HeartbeatKind::Ping
             && let Some(node) = receiver.and_then(|key| self.nodes.get(&key))

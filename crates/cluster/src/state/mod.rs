@@ -18,6 +18,7 @@
 //! - A node that owns slots is flagged as a primary.
 
 mod admin;
+mod admission;
 mod authority;
 mod cron;
 mod election;
@@ -42,6 +43,7 @@ mod replacement;
 mod restart;
 mod site;
 mod slots;
+mod split;
 mod stats;
 #[cfg(test)]
 mod tests;
@@ -53,6 +55,7 @@ use std::sync::Arc;
 use rand::{SeedableRng, rngs::StdRng};
 
 pub use admin::{AdminError, SetSlot};
+pub use admission::{Admission, Applicant, Handshake, Proof};
 pub use authority::{Assignment, Authority};
 pub use cron::TICK;
 pub use election::ReplState;
@@ -85,6 +88,8 @@ pub enum Output {
     Close {
         link: LinkId,
     },
+    /// Call [`Cluster::meet`] for this node if its client port needs the password of this one.
+    CheckApplicant(Applicant),
     /// Send an encoded message. The bytes are shared, so a broadcast is encoded once. `is_bulk`
     /// marks published messages, which have lower priority than all others.
     Send {
@@ -98,6 +103,8 @@ pub enum Output {
         channel: Vec<u8>,
         message: Vec<u8>,
     },
+    /// Published messages have not reached this node. Its subscribers must be disconnected.
+    PublishesMissed,
     /// Another shard has taken these slots from ours. Their remaining keys must be deleted.
     SlotsLost(SlotSet),
     /// These slots have changed owner or become unassigned. Subscribers to their shard channels
@@ -107,6 +114,8 @@ pub enum Output {
     RoleChanged,
     /// Replies must wait for the replicas that [`Cluster::awaited_replicas`] returns.
     AwaitedReplicasChanged,
+    /// This primary has left its shard to a successor. The replies that are held must not be sent.
+    ShardLeft,
     /// Pause writes for at most `timeout_ms`, then call [`Cluster::on_writes_paused`].
     PauseWrites {
         timeout_ms: Millis,
@@ -200,6 +209,10 @@ struct FailoverState {
     cant_failover_reason: Option<election::CantFailoverReason>,
     /// No automatic election starts before this time.
     held_until: Millis,
+    /// No election starts until these nodes have been heard from. See [`Cluster::adopt_epoch`].
+    unheard_standbys: Vec<NodeId>,
+    /// Since when this primary has kept slots although its shard has a newer one.
+    replaced_since: Option<Millis>,
 }
 
 /// Counters and times that space out periodic work.
@@ -211,7 +224,7 @@ struct Pacing {
     observers: u64,
     /// [`Node::orphan_since`] may be set for some node.
     tracks_orphans: bool,
-    /// The earliest time for the next warning about a node without consensus support.
+    /// The earliest time for the next warning about a refused node.
     next_refusal_warning: Millis,
 }
 
@@ -227,6 +240,7 @@ pub struct Cluster {
     next_key: u32,
     myself: NodeKey,
     authority: Authority,
+    admission: Admission,
     slots: SlotTable,
     transfers: SlotTransfers,
     current_epoch: u64,
@@ -287,6 +301,7 @@ impl Cluster {
             next_key: 0,
             myself: NodeKey(0),
             authority: Authority::Gossip,
+            admission: Admission::default(),
             slots: SlotTable {
                 owners: vec![None; SLOTS as usize],
                 unclaimed: SlotSet::new(),
@@ -308,6 +323,7 @@ impl Cluster {
                 offset: 0,
                 last_change: 0,
                 is_primary: true,
+                term: None,
                 data_age: None,
                 is_streaming: false,
                 is_loading: false,

@@ -4,7 +4,7 @@ use super::{Cluster, Output};
 use crate::message::{
     Body, Extension, Gossip, Header, HeartbeatKind, Message, MessageFlags, MessageType, NodeFlags,
 };
-use crate::node::{Address, LinkId, NodeKey};
+use crate::node::{Address, LinkId, LossNotice, NodeKey};
 use crate::{NodeId, SlotSet};
 
 /// The contents of a PING, PONG or MEET.
@@ -25,14 +25,18 @@ impl Cluster {
             return observer.on_message(now, link, len, message);
         }
         self.count_received(message.body.kind(), len);
-        if !self.links.contains_key(&link) {
+        let Some(proof) = self.links.get(&link).map(|link| link.proof) else {
             return; // We closed the link while the message was in flight.
-        }
-        if self.should_drop(link, message) {
+        };
+        if self.should_drop(link, message) || !self.admit(link, message) {
             return;
         }
         match &message.header {
-            Some(header) => self.handle_full_message(link, header, &message.body),
+            Some(header) => {
+                self.handle_full_message(link, header, &message.body);
+                // Only now is the sender known if the message has completed its handshake.
+                self.record_proof(&header.sender, proof);
+            }
             None => self.handle_light_message(link, &message.body),
         }
     }
@@ -197,6 +201,13 @@ impl Cluster {
     /// Updates the sender's state from the header of any full message.
     fn process_header(&mut self, sender: NodeKey, link: LinkId, header: &Header) {
         self.record_contact(sender);
+        if header.message_flags.intersects(MessageFlags::DROPPED_PUBLISHES) {
+            tracing::warn!(
+                "Node {} has dropped published messages for this node",
+                self.node(sender)
+            );
+            self.outputs.push(Output::PublishesMissed);
+        }
         let supports_extensions =
             self.links.get(&link).is_some_and(|link| link.supports_extensions);
         let node = self.node_mut(sender);
@@ -447,6 +458,9 @@ impl Cluster {
         let node = self.node_mut(peer);
         node.pong_received = now;
         node.ping_sent = 0;
+        if node.loss_notice == LossNotice::Sent {
+            node.loss_notice = LossNotice::Settled;
+        }
         if node.has_flag(NodeFlags::PFAIL) {
             node.flags.set(NodeFlags::PFAIL, false);
             self.request_save(false);

@@ -414,6 +414,7 @@ impl BusHost for Server {
             branch_offset: None,
             last_change: offset,
             is_primary,
+            term: data.role.term(),
             data_age: data.is_streaming.then_some(0),
             is_streaming: data.is_streaming,
             is_loading: false,
@@ -442,6 +443,9 @@ impl BusHost for Server {
             .with_deferred_save(|cluster, now| cluster.on_writes_paused(now, self.log_end()));
     }
 
+    /// The only replies that wait here are those of a term.
+    fn shard_left(&self) {}
+
     fn site_role_changed(&self, _: tsubame_cluster::state::SiteRole) {
         unreachable!("the simulated nodes have no zones");
     }
@@ -462,11 +466,21 @@ impl BusHost for Server {
         tokio::sync::watch::channel(Arc::new(AuthPolicy::new([b"secret", b""], true))).1
     }
 
+    fn is_protected_from(&self, _: std::net::SocketAddr) -> bool {
+        false
+    }
+
+    fn check_applicant(&self, _: tsubame_cluster::state::Applicant) {
+        unreachable!("the simulated nodes have no passwords");
+    }
+
     fn is_save_best_effort(&self) -> bool {
         self.setup.is_group
     }
 
     fn deliver_published(&self, _: bool, _: &[u8], _: &[u8]) {}
+
+    fn disconnect_subscribers(&self) {}
 
     fn resume_publishers(&self) {}
 

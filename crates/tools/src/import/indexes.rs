@@ -82,10 +82,18 @@ async fn read(source: &Deployment, losses: &Losses<'_>) -> Result<BTreeMap<Bytes
                 return Err("FT.INFO shows \\n or \\r, which may stand for a line break".into());
             }
             let words = Vec::from_iter(index.definition.iter().map(|word| &word[..]));
-            Definition::parse(Words(&words)).map_err(|error| error.to_string()).map(|_| index)
+            let checked = Definition::parse(Words(&words)).and_then(|it| it.check_patterns(0));
+            checked.map_err(|error| error.to_string()).map(|()| index)
         });
         match checked {
-            Ok(index) => _ = indexes.insert(name, index),
+            Ok(index) => {
+                if index.is_temporary {
+                    let name = name.escape_ascii();
+                    losses
+                        .add(format!("the TEMPORARY search index \"{name}\" becomes permanent"))?;
+                }
+                indexes.insert(name, index);
+            }
             Err(cause) => {
                 losses.add(format!(
                     "the search index \"{}\" cannot be copied: {cause}",
@@ -111,7 +119,7 @@ pub(super) async fn check(
         report.warn(
             "FT.INFO does not show spelling dictionaries or EF_RUNTIME, and in Redis neither aliases \
              nor PHONETIC. Add them on the target if the application uses them. A TEMPORARY \
-             index becomes permanent".to_owned(),
+             index of Redis becomes permanent".to_owned(),
         );
         if source.primaries[0]
             .info("server")

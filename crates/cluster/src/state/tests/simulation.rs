@@ -389,6 +389,7 @@ impl Simulation {
             offset,
             last_change: offset,
             is_primary: sim_node.primary_port().is_none(),
+            term: None,
             data_age: sim_node.last_primary_contact.map(|last_contact| now - last_contact),
             is_streaming,
             is_loading,
@@ -446,9 +447,13 @@ impl Simulation {
                 Output::Close { link } => self.disconnect((node, link)),
                 Output::Send { link, bytes, .. } => self.send((node, link), &bytes),
                 Output::SlotsLost(slots) => self.nodes[node].lost_slots.push(slots),
-                Output::SlotsMoved(_) | Output::Publish { .. } => {}
+                Output::SlotsMoved(_)
+                | Output::Publish { .. }
+                | Output::PublishesMissed
+                | Output::CheckApplicant(_) => {}
                 Output::RoleChanged => self.schedule(1, Event::RoleChanged(node)),
                 Output::AwaitedReplicasChanged => self.update_awaited(node),
+                Output::ShardLeft => self.leave_shard(node),
                 Output::PauseWrites { .. } => self.schedule(1, Event::WritesPaused(node)),
                 Output::ResumeWrites => self.nodes[node].writes_paused = false,
                 Output::SiteRoleChanged(role) => {
