@@ -123,6 +123,8 @@ fn scaling_out_and_in_fails_no_request() {
     let library = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
     for node in &nodes[..2] {
         node.client().call(&["FUNCTION", "LOAD", library]);
+    }
+    for node in &nodes[..4] {
         ok(node, "ACL SETUSER app on >secret ~app:* +get (~other:* +set)");
     }
     let (is_done, sent) = (&AtomicBool::new(false), &AtomicU64::new(0));
