@@ -6,7 +6,7 @@ use crate::listpack::Listpack;
 const FIRST: StreamId = StreamId { ms: 5, seq: 9 };
 
 /// Checks that the node reads the same in both directions, predicts its listpack length, and
-/// round-trips through the listpack.
+/// round-trips through the listpack, apart from the text of deleted entries.
 fn check(node: &Node) {
     let to_owned = |entry: Entry<'_>| {
         (entry.id, entry.fields().map(|(n, v)| (n.to_vec(), v.to_vec())).collect::<Vec<_>>())
@@ -17,12 +17,13 @@ fn check(node: &Node) {
         NodeRef::Borrowed(node)
             .entries_until(FIRST, StreamId::MAX)
             .map(to_owned)
-            .eq(entries.into_iter().rev())
+            .eq(entries.iter().rev().cloned())
     );
     let pack = node.to_listpack();
     assert_eq!(pack.len(), node.listpack_bytes());
     let decoded = Node::from_listpack(FIRST, &pack).expect("the listpack is well-formed");
-    assert_eq!(decoded.0.as_slice(), node.0.as_slice());
+    assert!(decoded.entries(FIRST).map(to_owned).eq(entries));
+    assert_eq!(decoded.0.as_slice(), node.erased().0.as_slice());
 }
 
 fn mixed_node() -> Node {
