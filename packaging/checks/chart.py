@@ -118,6 +118,7 @@ def check_chart(_: Path, __: Path) -> None:
                          ("config.sentinel-password=a", "auth.sentinelPasswordKey"), ("config.tls-key-file-pass=a", "unencrypted key"),
                          ("auth.existingSecret=", "cannot read the installed"), ("tls.enabled=true", "cannot read the installed"),
                          ("config.cluster-bus-previous-secret=a", "auth.previousBusSecretKey"),
+                         ("auth.existingSecret=,auth.sentinelPasswordKey=a", "names a key of auth.existingSecret"),
                          ("config.requirepass=a", "set auth.password"), ("config.maxMemory=1", "lower case"),
                          ("resources.limits.memory=0", "memoryOverheadPercent"),
                          ("acl.users.default=off", "another name"), ("acl.users.a b=on", "without spaces"),

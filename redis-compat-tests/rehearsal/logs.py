@@ -46,7 +46,8 @@ ROLE_CHANGE = (
     # A node can be demoted before it has uploaded its first snapshot.
     r"The backup timeline \S+ ended without a snapshot")
 NODE_DOWN = (*ROLE_CHANGE, SYNC_FAILED + "Connection refused",
-             r"Dropped \d+ published messages because their cluster link was closed")
+             r"Dropped \d+ published messages because their cluster link was closed",
+             r"Node .* has dropped published messages for this node")
 
 GROUP_JOIN = (
     SYNC_FAILED + "the server at this address has not proved that it is the primary",

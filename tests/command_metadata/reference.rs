@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use tsubame::commands::{self, Arg, ArgKind, Command, CommandSpec, Group, value_types};
-use tsubame_config::{Description, describe_all};
+use tsubame_config::{Config, Description, describe_all};
 
 const UPDATE: &str = "TSUBAME_UPDATE_DOCS=1 cargo test --workspace --test command_metadata";
 const LINE_WIDTH: usize = 100;
@@ -269,7 +269,9 @@ fn directive_entry(directive: Description) -> String {
         (false, true) => "`CONFIG SET`: if `enable-protected-configs` allows it",
         (false, false) => "`CONFIG SET`: yes",
     });
-    if directive.is_hidden {
+    let is_secret =
+        Config::is_sensitive(directive.name.as_bytes()) && !directive.name.ends_with("user");
+    if directive.is_hidden || is_secret {
         entry += &item("`CONFIG GET`: only by its exact name");
     }
     if let Some(alias) = directive.alias {

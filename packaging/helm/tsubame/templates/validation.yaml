@@ -17,6 +17,10 @@ names, types and ranges, because its errors cannot name a remedy.
 {{- fail "resources cannot set memory; set maxmemory and memoryOverheadPercent, from which it follows" }}
 {{- end }}
 
+{{- if and .Values.auth.sentinelPasswordKey (not .Values.auth.existingSecret) }}
+{{- fail "auth.sentinelPasswordKey names a key of auth.existingSecret; set that too" }}
+{{- end }}
+
 {{- $remedies := dict
   "aclfile|user" "set acl.users instead"
   "admin-tls|tls-port" "set tls.enabled instead"
