@@ -139,8 +139,8 @@ pub struct Node {
     pub wait_mode: WaitMode,
     /// The newest known list of this primary.
     pub in_sync: Option<InSyncList>,
-    /// The serial number of the last list that it has sent itself, and so together with its slots.
-    pub direct_list_serial: u64,
+    /// The serial number of the last list that it has sent itself, with slots that this node accepts.
+    pub accepted_list_serial: u64,
     /// Its last message has said that its data rules out its election.
     pub is_unfit: bool,
     /// Set if its last heartbeat was that of a replica with `cluster-replica-no-failover`: the time
@@ -195,7 +195,7 @@ impl Node {
             proof: Proof::None,
             wait_mode: WaitMode::Unknown,
             in_sync: None,
-            direct_list_serial: 0,
+            accepted_list_serial: 0,
             is_unfit: false,
             passive_until: None,
             was_in_passive_zone: false,

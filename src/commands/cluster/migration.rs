@@ -361,6 +361,7 @@ fn end_import(
     let Some(ended) = server.slot_migrations.finish_primary_import(name, stage, message) else {
         return;
     };
+    cluster.with_deferred_save(|cluster, _| cluster.close_imported_slots(ended.slots()));
     if stage != MigrationState::Success && server.replication.is_replica() {
         // Redis deletes the partial import only afterwards. If this replica is promoted in between,
         // it must delete the keys itself.
@@ -455,6 +456,7 @@ fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             () if owner != source || !cluster.is_view_current(now) => {
                 "Target node does not agree about current slot ownership"
             }
+            () if !cluster.may_take_epoch() => "Target node has not heard from a standby replica",
             () => {
                 let job = SlotMigration::new(name, true, ranges, (source, me));
                 return Ok(SlotMigration { forbids_eviction, is_requested, ..job });

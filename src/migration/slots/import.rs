@@ -707,11 +707,10 @@ impl Import {
         let job = self.job.clone();
         let finished = on_worker(&self.server, move |executor| {
             executor.with_barrier(|executor| {
-                let map = executor.server.cluster().map(|cluster| cluster.map());
-                if !map.is_some_and(|map| job.slots().all(|slot| map.is_owned_by_my_shard(slot))) {
+                if !owns_slots(&executor.server, &job) {
                     return Err(ImportError::GrantExpired);
                 }
-                log_success(executor, &job);
+                log_finish(executor, &job, MigrationState::Success);
                 show_keys(&executor.server, &job);
                 Ok(())
             })
@@ -737,7 +736,7 @@ impl Import {
             executor.with_barrier(|executor| {
                 let claimed_at = claim_slots(&executor.server, &job)?;
                 if !is_paused {
-                    log_success(executor, &job);
+                    log_finish(executor, &job, MigrationState::Success);
                 }
                 if !is_tsubame {
                     feeds::capture_gaps(executor);
@@ -766,7 +765,14 @@ impl Import {
             if must_wait_for_pause(&executor.server) {
                 return Err(Stop::Retry);
             }
-            executor.with_barrier(|executor| log_success(executor, &job))
+            executor.with_barrier(|executor| {
+                // The source may have revoked its grant.
+                let state = match owns_slots(&executor.server, &job) {
+                    true => MigrationState::Success,
+                    false => MigrationState::Failed,
+                };
+                log_finish(executor, &job, state);
+            })
         })
         .await;
     }
@@ -813,9 +819,14 @@ fn show_keys(server: &Server, job: &SlotMigration) {
     server.hide_importing_slots();
 }
 
-/// Makes the imported keys visible on the replicas. The caller holds the global barrier.
-fn log_success(executor: &mut Executor, job: &SlotMigration) {
-    log_as_primary(executor, |log| propagate_finish(log, &job.name, MigrationState::Success, ""));
+fn owns_slots(server: &Server, job: &SlotMigration) -> bool {
+    let map = server.cluster().map(|cluster| cluster.map());
+    map.is_some_and(|map| job.slots().all(|slot| map.is_owned_by_my_shard(slot)))
+}
+
+/// Ends the import on the replicas. The caller holds the global barrier.
+fn log_finish(executor: &mut Executor, job: &SlotMigration, state: MigrationState) {
+    log_as_primary(executor, |log| propagate_finish(log, &job.name, state, ""));
 }
 
 /// The log of a node that has been demoted meanwhile belongs to its new primary.

@@ -11,7 +11,7 @@ use tsubame_base::sys::{error_text, os, sync_parent_dir};
 use tsubame_storage::aof::tail;
 
 use super::file::{JournalFile, journal_path, next_path};
-use super::header::{FileIdentity, HEADER_BYTES, Header, JournalInode};
+use super::header::{FileIdentity, HEADER_BYTES, Header, JournalInode, inode_id};
 use super::{Journal, guest, is_wanted, seal};
 use crate::dispatch::under_barrier;
 use crate::persistence::aof::freshness::{self, NewerData};
@@ -109,7 +109,11 @@ impl JournalStartup {
         }
         let bound = found.map_or_else(|| JournalFile::claim(&self.dump), Ok).and_then(|mut it| {
             it.header.expiry_cutoff_ms = cutoff_ms;
-            seal::apply(&self.dump);
+            // Until the header is written, a new seal looks like an overwrite. In a copied directory,
+            // only the content of the base counts.
+            if !self.has_writes || it.header.inode != inode_id(&it.file.metadata()?) {
+                seal::apply(&self.dump);
+            }
             files.current.insert(it).bind(FileIdentity::of_path(&self.dump)?, &server.config)
         });
         match bound {

@@ -43,6 +43,11 @@ pub enum AdminError {
          again soon."
     )]
     MayBeReplaced,
+    #[error(
+        "ERR An unreachable standby replica may have taken over this shard. Restore the link, or \
+         remove that node."
+    )]
+    UnheardStandby,
     /// Like `MayBeReplaced`, but lasts until the majority returns or an operator forgets the dead
     /// nodes.
     #[error(
@@ -529,7 +534,8 @@ impl Cluster {
         match () {
             () if self.may_take_epoch() => Ok(()),
             () if self.is_isolated() => Err(AdminError::NoMajority),
-            () => Err(AdminError::MayBeReplaced),
+            () if self.may_be_replaced() => Err(AdminError::MayBeReplaced),
+            () => Err(AdminError::UnheardStandby),
         }
     }
 

@@ -3,7 +3,7 @@
 //! A partition can hide the claim from the majority, which may then give the slots back to the source
 //! or replace the target. See `docs/internals/replica-wait.md`.
 
-use super::{Cluster, Millis, NodeKey, Output, SlotHandoff};
+use super::{Cluster, Millis, NodeKey, Output, SetSlot, SlotHandoff};
 use crate::SlotSet;
 
 /// An import that the former primary may have claimed without the knowledge of this node.
@@ -29,6 +29,13 @@ impl Cluster {
         if let Some(claims) = self.unconfirmed_claims_mut() {
             claims.insert(slot, handoff);
         }
+    }
+
+    /// Returns `true` if this primary still has slots, although another node has replaced it.
+    pub(super) fn has_successor(&self) -> bool {
+        let me = self.myself();
+        let mut peers = self.nodes.values().filter(|node| node.shard == me.shard);
+        peers.any(|node| node.is_voting() && node.config_epoch > me.config_epoch)
     }
 
     /// Returns `true` if `sender` has replaced the source of `slot` without learning that all keys
@@ -67,6 +74,15 @@ impl Cluster {
         if !is_known && slots.iter().any(|slot| self.transfers.importing.contains_key(&slot)) {
             let import = UndecidedImport { slots: slots.clone(), kept_since: self.now };
             self.transfers.undecided.push(import);
+        }
+    }
+
+    /// On a replica, closes the slots of an import that has ended. A full synchronization can have
+    /// copied them while the import was undecided.
+    pub fn close_imported_slots(&mut self, slots: impl Iterator<Item = u16>) {
+        if self.myself().is_replica() {
+            let open = Vec::from_iter(slots.filter(|it| self.transfers.importing.contains_key(it)));
+            open.into_iter().for_each(|it| self.apply_replicated_set_slot(it, SetSlot::Stable, 0));
         }
     }
 

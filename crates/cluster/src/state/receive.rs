@@ -292,7 +292,7 @@ impl Cluster {
         self.process_extensions(sender, message.extensions);
         self.node_mut(sender).has_data =
             header.repl_offset > 0 && !header.message_flags.intersects(MessageFlags::LOADING);
-        self.process_in_sync_lists(sender, link, message.extensions);
+        self.process_in_sync_lists(sender, link, header, message.extensions);
     }
 
     /// Learns this node's IP address from the local address of an inbound link. A MEET always

@@ -237,10 +237,11 @@ impl Cluster {
                 continue;
             }
             // Keep a slot that the sender has just handed to us. A claim from our own shard is a
-            // failover instead.
+            // failover instead. A successor continues the import.
             if owner == Some(me)
                 && !same_shard
                 && (self.is_handed_off_by(slot, sender) || self.has_missed_handoff(slot, sender))
+                && !self.has_successor()
             {
                 needs_higher_epoch = true;
                 continue;
@@ -268,7 +269,8 @@ impl Cluster {
             self.request_save(true);
             self.request_state_update();
         }
-        if needs_higher_epoch {
+        // Otherwise a later message of the sender repeats the conflict.
+        if needs_higher_epoch && self.may_take_epoch() {
             self.current_epoch = self.current_epoch.max(epoch);
             self.take_next_epoch();
             let node = self.node(sender);

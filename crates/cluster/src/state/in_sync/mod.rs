@@ -126,12 +126,17 @@ impl Cluster {
         &mut self,
         sender: NodeKey,
         link: LinkId,
+        header: &Header,
         extensions: &[Extension],
     ) {
         let mut is_requested = false;
         for extension in extensions {
             let Extension::InSync(list, purpose) = extension else { continue };
             let Some(primary) = self.find(&list.primary) else { continue };
+            let node = self.node_mut(primary);
+            if primary == sender && header.slots.difference(&node.slots).is_empty() {
+                node.accepted_list_serial = list.serial.max(node.accepted_list_serial);
+            }
             if self.is_myself(primary) && self.has_proposed_list() {
                 self.handle_own_list(sender, list, *purpose);
             } else {

@@ -8,10 +8,6 @@ use crate::state::Cluster;
 impl Cluster {
     /// Keeps `list` as that of `primary` unless a newer one is known.
     pub(super) fn store_list(&mut self, sender: NodeKey, primary: NodeKey, list: &InSyncList) {
-        if sender == primary {
-            let serial = &mut self.node_mut(primary).direct_list_serial;
-            *serial = list.serial.max(*serial);
-        }
         let node = self.node(primary);
         let is_newer = node.in_sync.as_ref().is_none_or(|known| known.serial < list.serial);
         let has_lists = node.is_primary() && node.wait_mode.may_wait();
@@ -34,9 +30,10 @@ impl Cluster {
 
     /// Returns `true` if this node confirms the list that it has of `primary`.
     pub(super) fn may_confirm(&self, primary: NodeKey) -> bool {
-        let is_direct = |list: &InSyncList| list.serial <= self.node(primary).direct_list_serial;
+        let is_accepted =
+            |list: &InSyncList| list.serial <= self.node(primary).accepted_list_serial;
         self.myself().is_voting()
-            && self.in_sync_list(primary).is_some_and(is_direct)
+            && self.in_sync_list(primary).is_some_and(is_accepted)
             && self.node(primary).is_primary()
             && !self.is_being_replaced(primary)
     }

@@ -195,10 +195,10 @@ fn partition_that_hides_a_claim_loses_no_write_and_no_slot() {
     }
 }
 
-/// All keys have moved, so the slot must end in the shard of the target.
+/// All keys have moved, so the shard of the target must own the slot, or still be importing it.
 #[test]
 fn partition_that_hides_the_end_of_a_key_migration_leaves_the_slot_with_its_keys() {
-    for minority in [&[0, 1, 6][..], &[0, 1, 5]] {
+    for minority in [&[0, 1, 6][..], &[0, 1, 5], &[0, 1]] {
         with_seeds(4, |sim| {
             let mut sim = five_shards(sim);
             let [source, target] = [0, 1].map(|node| sim.nodes[node].cluster.myself().id);
@@ -211,11 +211,14 @@ fn partition_that_hides_the_end_of_a_key_migration_leaves_the_slot_with_its_keys
             sim.partition = minority.iter().copied().collect();
             sim.nodes[1].cluster.set_slot(1, SetSlot::Node(target), 0).unwrap();
             sim.run(5 * NODE_TIMEOUT);
+            let target = if minority.contains(&6) { 1 } else { 6 };
             sim.partition.clear();
             sim.run(5 * NODE_TIMEOUT);
             assert!(is_healthy(&sim) && (0..10).filter(|it| is_primary(&sim, *it)).count() == 5);
-            assert!([1, 6].iter().any(|it| sim.nodes[*it].cluster.myself().slots.contains(1)));
-            assert!([1, 6].iter().all(|it| sim.nodes[*it].lost_slots.is_empty()));
+            let node = &sim.nodes[target];
+            let is_importing = minority.len() == 2 && node.cluster.importing().contains_key(&1);
+            assert!(is_primary(&sim, target) && node.lost_slots.is_empty(), "{minority:?}");
+            assert!(is_importing || node.cluster.myself().slots.contains(1), "{minority:?}");
         });
     }
 }
