@@ -73,9 +73,17 @@ fn state(server: &Server) -> Vec<String> {
     lines.map(|line| call(&mut server.client(), line)).into()
 }
 
-fn compression(server: &Server) -> [String; 3] {
-    ["compressed_strings", "compressed_hashes", "compressed_nodes"]
-        .map(|field| info(&mut server.client(), "memory", field))
+/// `DBSIZE` makes the transaction take the barrier. Otherwise `INFO` could miss a node that another
+/// worker is moving to a new prefix.
+fn compression(server: &Server) -> [u64; 3] {
+    let client = &mut server.client();
+    assert_replies(client, &[("MULTI", "+OK"), ("DBSIZE", "+QUEUED"), ("INFO memory", "+QUEUED")]);
+    let text = call(client, "EXEC");
+    ["compressed_strings:", "compressed_hashes:", "compressed_nodes:"].map(|field| {
+        let (_, rest) = text.split_once(field).expect("INFO has the field");
+        let digits = String::from_iter(rest.chars().take_while(char::is_ascii_digit));
+        digits.parse().expect("a number")
+    })
 }
 
 fn save(server: &Server) -> Vec<u8> {
@@ -95,7 +103,7 @@ fn run_tool(server: &Server, line: &str) -> (bool, String) {
 fn restart_keeps_the_data_and_its_compression() {
     let mut server = start_with_data(&[]);
     let before = (state(&server), compression(&server));
-    assert!(before.1.iter().all(|count| count != "0"), "{before:?}");
+    assert!(before.1.iter().all(|count| *count > 0), "{before:?}");
     assert!(save(&server).starts_with(NATIVE_MAGIC));
     let (is_valid, report) = run_tool(&server, "check-rdb dump.rdb");
     assert!(is_valid && report.contains("hash               40 keys"), "{report}");
