@@ -277,12 +277,11 @@ impl<'a> Deployment<'a> {
 
     /// Waits until no slot is moving and every replica is linked to its primary.
     pub(super) fn wait_until_stable(&mut self) {
-        let is_sanitized = std::env::var_os("ASAN_OPTIONS").is_some();
         for port in self.servers.iter().map(|server| server.port) {
             if self.plan.has_bus() {
                 let start = Instant::now();
                 eventually(|| {
-                    if is_sanitized && start.elapsed() > TEST_TIMEOUT / 4 {
+                    if start.elapsed() > TEST_TIMEOUT / 4 {
                         let_replica_catch_up(port);
                     }
                     cluster_is_stable(port)
@@ -467,7 +466,7 @@ pub(super) fn settled_memory(port: u16) -> u64 {
 }
 
 /// Briefly pauses the writes to the primary of a replica that is out of sync. Nothing else slows
-/// the clients down for it, and under a sanitizer it can replay more slowly than they write.
+/// the clients down for it, and on a busy machine it can replay more slowly than they write.
 fn let_replica_catch_up(port: u16) {
     let state = call_once(port, "INFO cluster_info").map(|it| text(&it)).unwrap_or_default();
     if state.contains("cluster_shard_state:out-of-sync")

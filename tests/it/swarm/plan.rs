@@ -14,7 +14,8 @@ const STRONG_SEED: u64 = 3;
 /// This seed always enables [`Feature::Group`]. CI runs it beside the others.
 pub(super) const GROUP_SEED: u64 = 0;
 
-/// Every tenth seed from this one enables [`Feature::StandbySite`]. CI runs it beside the others.
+/// Every tenth seed from this one enables [`Feature::StandbySite`]. CI runs it beside the others,
+/// so it has few workers.
 pub(super) const SITE_SEED: u64 = 9;
 
 /// Declares [`Feature`] together with the list of its variants.
@@ -193,6 +194,9 @@ impl Plan {
         }
         if !is_cluster && plan.has(Replicas) && seed.is_multiple_of(2) {
             plan.features.insert(Group);
+        }
+        if seed == SITE_SEED {
+            plan.settings.push(("threads", "2"));
         }
         if plan.is_tiered() {
             plan.features.remove(&Native);

@@ -1,6 +1,6 @@
 //! A standby site: the first primaries are in one zone, and their replicas in another.
 
-use super::deployment::{Command, Deployment, command, eventually, info};
+use super::deployment::{Command, Deployment, command, eventually, expect_ok, info};
 use crate::tools::cluster::{finish, spawn};
 
 const ZONES: [&str; 2] = ["east", "west"];
@@ -18,13 +18,22 @@ pub(super) fn switch(deployment: &mut Deployment<'_>) {
     deployment.site_switches += 1;
     let zone = ZONES[deployment.site_switches % 2];
     println!("  switch-site {zone}");
+    // A replica that is slowed by injected faults can need longer than the default to catch up.
+    set_failover_timeout(deployment, 60_000);
     eventually(|| {
         let report = finish(spawn(&format!("switch-site 127.0.0.1:{} {zone}", deployment.port(0))));
         report["error"].as_str().map_or(Ok(()), |error| Err(error.to_owned()))
     });
+    set_failover_timeout(deployment, 5000);
     deployment.wait_until_stable();
     for node in deployment.primaries() {
         assert_eq!(ZONES[node / 2], zone);
         assert_eq!(info(deployment.port(node), "site_role"), "active");
+    }
+}
+
+fn set_failover_timeout(deployment: &Deployment<'_>, millis: u64) {
+    for server in &deployment.servers {
+        expect_ok(server.port, &format!("CONFIG SET cluster-manual-failover-timeout {millis}"));
     }
 }
