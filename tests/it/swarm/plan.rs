@@ -11,10 +11,10 @@ use crate::migration::resharding::crc16;
 /// This seed always enables [`Feature::Strong`], which is too rare for the few seeds that CI runs.
 const STRONG_SEED: u64 = 3;
 
-/// This seed always enables [`Feature::Group`]. CI runs it beside the others.
+/// This seed always enables [`Feature::Group`]. CI runs it too.
 pub(super) const GROUP_SEED: u64 = 0;
 
-/// Every tenth seed from this one enables [`Feature::StandbySite`]. CI runs it beside the others,
+/// Every tenth seed from this one enables [`Feature::StandbySite`]. CI runs it too,
 /// so it has few workers.
 pub(super) const SITE_SEED: u64 = 9;
 

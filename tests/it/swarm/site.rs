@@ -21,7 +21,10 @@ pub(super) fn switch(deployment: &mut Deployment<'_>) {
     // A replica that is slowed by injected faults can need longer than the default to catch up.
     set_failover_timeout(deployment, 60_000);
     eventually(|| {
-        let report = finish(spawn(&format!("switch-site 127.0.0.1:{} {zone}", deployment.port(0))));
+        let report = finish(spawn(&format!(
+            "switch-site 127.0.0.1:{} {zone} --allow-eviction",
+            deployment.port(0)
+        )));
         report["error"].as_str().map_or(Ok(()), |error| Err(error.to_owned()))
     });
     set_failover_timeout(deployment, 5000);
