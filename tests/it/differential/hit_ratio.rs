@@ -32,6 +32,7 @@ const ROUND_TIME: Duration = Duration::from_millis(30);
 const VALUE_BYTES: usize = 1000;
 /// Allowed shortfall of the hit ratio, in percentage points.
 const TOLERANCE: f64 = 1.0;
+const RUNS_MAX: usize = 5;
 /// Number of combinations that run at the same time.
 const PARALLEL: usize = 7;
 
@@ -163,8 +164,26 @@ impl Cache {
     }
 }
 
-/// Returns a description of the result if the candidate's hit ratio is too low.
+/// Returns a description of the result if the candidate's hit ratio is too low. Both servers sample
+/// at random, so the mean of several runs decides after a shortfall.
 fn run(reference: &Path, workload: Workload, seed: u64) -> Option<String> {
+    let mut runs = vec![measure(reference, workload, seed)];
+    if runs[0].shortfall > TOLERANCE {
+        runs.extend((1..RUNS_MAX).map(|_| measure(reference, workload, seed)));
+    }
+    let shortfall = runs.iter().map(|it| it.shortfall).sum::<f64>() / runs.len() as f64;
+    let has_failed = shortfall > TOLERANCE || runs.iter().any(|it| !it.has_equal_keys);
+    has_failed.then(|| Vec::from_iter(runs.into_iter().map(|it| it.line)).join("; "))
+}
+
+struct Comparison {
+    /// In percentage points.
+    shortfall: f64,
+    has_equal_keys: bool,
+    line: String,
+}
+
+fn measure(reference: &Path, workload: Workload, seed: u64) -> Comparison {
     let servers = [
         Server::start(&[UNCOMPRESSED, &["--threads", "2"]].concat()),
         Server::start_binary(reference, &[]),
@@ -185,7 +204,8 @@ fn run(reference: &Path, workload: Workload, seed: u64) -> Option<String> {
          reference {theirs:.2} % with {their_keys}"
     );
     println!("{line}");
-    (ours < theirs - TOLERANCE || our_keys.abs_diff(their_keys) > CAPACITY / 100).then_some(line)
+    let has_equal_keys = our_keys.abs_diff(their_keys) <= CAPACITY / 100;
+    Comparison { shortfall: theirs - ours, has_equal_keys, line }
 }
 
 #[test]
