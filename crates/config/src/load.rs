@@ -429,6 +429,12 @@ impl Config {
         if self.cluster_enabled.get() && self.replicaof.get().is_some() {
             return Some("replicaof directive not allowed in cluster mode".to_owned());
         }
+        // Only a directive is wrong. A running member has the address of its primary there.
+        if self.is_group() && self.replicaof.get().is_some() {
+            let problem =
+                "replicaof is not allowed with group-name, because the group elects its primary";
+            return Some(problem.to_owned());
+        }
         if let Some(problem) =
             self.group_problem().or(self.rdb_format_problem(self.rdb_format.get()))
         {
@@ -445,9 +451,6 @@ impl Config {
             () if !self.is_group() && self.group_members.is_empty() => return None,
             () if !self.is_group() => "group-members requires group-name",
             () if self.cluster_enabled.get() => "group-name is not allowed in cluster mode",
-            () if self.replicaof.get().is_some() => {
-                "replicaof is not allowed with group-name, because the group elects its primary"
-            }
             () if self.cluster_bus_secret.is_empty() => {
                 "group-name requires cluster-bus-secret. Give all members the same value, such as \
                  the output of `openssl rand -hex 24`"

@@ -81,3 +81,13 @@ fn setting_is_shared_only_after_the_users() {
     wait_until("the setting is shared", || share() == "+OK");
     assert_eq!(group.info(primary, "shared_users"), "1");
 }
+
+#[test]
+fn replica_accepts_the_settings_that_a_group_checks() {
+    let group = Group::start("");
+    let replica = (group.wait_for_primary(&[0, 1, 2]) + 1) % 3;
+    wait_until("it replicates", || group.call(replica, "ROLE").contains("connected"));
+    assert_eq!(group.call(replica, "CONFIG SET cluster-replica-no-failover yes"), "+OK");
+    let refusal = group.call(replica, "CONFIG SET cluster-replica-no-failover if-empty");
+    assert!(refusal.contains("not supported with group-name"), "{refusal}");
+}
