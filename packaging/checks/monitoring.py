@@ -107,7 +107,7 @@ def check_prometheus(server: Path, work: Path) -> None:
     require("prometheus")
     if not IN_NAMESPACES:
         raise Skipped("namespaces are unavailable")
-    jobs = {"tsubame": [9121], "tsubame-group": [9200, 9201, 9202]}
+    jobs = {"tsubame": [9121], "tsubame-group": [9200, 9201, 9202], "tsubame-cluster": range(9300, 9306)}
     (work / "prometheus.yml").write_text(json.dumps({
         "global": {"scrape_interval": "1s"},
         "rule_files": [str(ALERT_FILE)],
@@ -122,8 +122,9 @@ def check_prometheus(server: Path, work: Path) -> None:
                   " --web.listen-address=127.0.0.1:9090")
     with (running(work, "prometheus", prometheus),
           running(work, server, standalone),
-          running(work, server, "local-cluster --sentinel --admin-port 9200 --threads 1")):
-        wait_for_series("sum(up) == 4")
+          running(work, server, "local-cluster --sentinel --admin-port 9200 --threads 1"),
+          running(work, server, "local-cluster --port 7100 --admin-port 9300 --threads 1")):
+        wait_for_series("sum(up) == 10")
         client = Client("127.0.0.1")
         wait_for("a write", lambda: client.call("SET", "key", "value") == "OK")
         assert client.call("INCR", "key").startswith("ERR")
