@@ -321,7 +321,12 @@ impl<'a> Deployment<'a> {
         };
         let roles: Vec<Option<usize>> = self.servers.iter().map(primary_of).collect();
         let primaries = roles.iter().filter(|primary| primary.is_none()).count();
+        // A standby replica that was elected as the last copy hands its shard back.
+        let is_in_place = |node: usize| {
+            !self.plan.has(Feature::StandbySite) || site::is_active(node, self.site_switches)
+        };
         let is_settled = primaries == self.primaries().len()
+            && (0..roles.len()).all(|node| roles[node].is_some() || is_in_place(node))
             && roles.iter().flatten().all(|node| roles[*node].is_none());
         if is_settled { Ok(roles) } else { Err(format!("the roles do not settle: {roles:?}")) }
     }

@@ -7,9 +7,12 @@ const ZONES: [&str; 2] = ["east", "west"];
 
 /// Returns the options of a node. They follow the last switch, as the guide advises.
 pub(super) fn options(node: usize, switches: usize) -> Command {
-    let site = node / 2;
-    let is_standby = if site == switches % 2 { "no" } else { "yes" };
-    command!["--availability-zone", ZONES[site], "--cluster-replica-no-failover", is_standby]
+    let is_standby = if is_active(node, switches) { "no" } else { "yes" };
+    command!["--availability-zone", ZONES[node / 2], "--cluster-replica-no-failover", is_standby]
+}
+
+pub(super) fn is_active(node: usize, switches: usize) -> bool {
+    node / 2 == switches % 2
 }
 
 /// Moves all primaries to the other site.
@@ -30,7 +33,6 @@ pub(super) fn switch(deployment: &mut Deployment<'_>) {
     set_failover_timeout(deployment, 5000);
     deployment.wait_until_stable();
     for node in deployment.primaries() {
-        assert_eq!(ZONES[node / 2], zone);
         assert_eq!(info(deployment.port(node), "site_role"), "active");
     }
 }
