@@ -102,6 +102,9 @@ fn run_tool(server: &Server, line: &str) -> (bool, String) {
 #[test]
 fn restart_keeps_the_data_and_its_compression() {
     let mut server = start_with_data(&[]);
+    // A snapshot decompresses the nodes that still have a prefix which the deletions have retired.
+    let client = &mut server.client();
+    wait_until("no node waits", || info(client, "memory", "compression_pending_bytes") == "0");
     let before = (state(&server), compression(&server));
     assert!(before.1.iter().all(|count| *count > 0), "{before:?}");
     assert!(save(&server).starts_with(NATIVE_MAGIC));
