@@ -10,14 +10,13 @@ use tsubame_base::protocol::SharedPart;
 use tsubame_base::shard::HeldLatches;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{CapacityCheck, TemporaryMemory, kind, unix_us};
-use tsubame_storage::keyspace::{
-    Effects, KeyHint, Keyspace, ShardData, Store, VolatileCounts, WatchFlag,
-};
+use tsubame_storage::keyspace::{Effects, KeyHint, Keyspace, ShardData, Store, WatchFlag};
 use tsubame_storage::stats::{HotKeySampler, WorkerStats};
 use tsubame_transport::tls;
 
 use super::commit::LogState;
 use super::locking::Locking;
+use super::maintenance::expiry::ExpiryState;
 use super::maintenance::scans::ScanBudgets;
 use super::memory::compaction::{BackgroundSweep, UrgentSweep};
 use super::memory::garbage::GarbageSearch;
@@ -107,19 +106,16 @@ pub struct Timing {
     pub(super) last_end: u64,
 }
 
-/// The progress of the scans, and of the pruning of tracked keys.
+/// A worker's part in the scans. [`Server::maintenance`] has their progress.
 #[derive(Default)]
 pub(super) struct CronState {
-    /// The index of the home shard that active expiry visits next.
-    pub(super) expire_cursor: usize,
+    pub(super) expiry: ExpiryState,
     pub(super) garbage: GarbageSearch,
-    /// The cold values of some expired keys are being read.
-    pub(super) has_cold_expiries: bool,
-    /// The numbers of volatile keys and hashes in each home shard, as of the last expiry cycle.
-    pub(super) volatile: Vec<VolatileCounts>,
-    pub(super) tracking: super::tracking::PruneProgress,
+    /// The number of departed tracking clients when worker 0 last requested a pass for them.
+    pub(super) tracking_departures: u64,
     pub(super) scans: ScanBudgets,
-    pub(super) defrag: std::sync::Weak<parking_lot::Mutex<crate::server::WorkerPass>>,
+    /// The passes of defragmentation for which this worker has flushed its allocator's cache.
+    pub(super) defrag_passes: u64,
     pub(super) sweep: BackgroundSweep,
     pub(super) urgent_sweep: UrgentSweep,
     pub(super) quotas: QuotaState,

@@ -1,5 +1,5 @@
-//! `KEYS` on a large database. All workers scan their home shards in time slices, and the result is
-//! a point-in-time view.
+//! `KEYS` on a large database. Each worker scans a share of the shards in time slices, and the
+//! result is a point-in-time view.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -66,7 +66,7 @@ impl KeyCollector for KeysRequest {
     }
 }
 
-/// One worker's scan of its home shards.
+/// One worker's scan of its shards.
 struct ShardScanner {
     request: Arc<KeysRequest>,
     collector: Arc<dyn KeyCollector>,

@@ -46,7 +46,8 @@ pub use indexer::{
     wake_indexer,
 };
 pub use locking::key_locks::{MigrateResult, finish_migrate};
-pub use maintenance::cron::{drop_slots, repeat_slot_drops, ticks_per_second};
+pub use maintenance::lost_slots::{drop_slots, repeat_slot_drops};
+pub use maintenance::scans::ticks_per_second;
 pub use maintenance::watch::unregister_watches;
 pub use memory::audit::run_audit;
 pub use process::process;

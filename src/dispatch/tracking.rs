@@ -6,25 +6,16 @@ use tsubame_base::sys::lazy_free;
 use tsubame_storage::keyspace::Keyspace;
 
 use super::executor::Executor;
+use super::maintenance::scans::PassStep;
+use super::memory::cycle::STEADY_PERCENT;
+use super::task::{TASK_SLICE_US, TaskProgress};
 use crate::server::command::{Command, Flags};
-use crate::server::{Client, Server};
+use crate::server::{Client, NextPass, Server};
 use crate::session::ClientFlags;
 
 /// Maximum number of tracked keys invalidated in one call, to bound the delay for the current
 /// client.
 const INVALIDATIONS_PER_CALL_MAX: usize = 100;
-
-/// Time per cron tick for removing the tracked keys of clients that are gone.
-const PRUNE_BUDGET_US: u64 = 500;
-
-/// The progress of a worker's pass over the tracking tables of its home shards.
-#[derive(Default)]
-pub(super) struct PruneProgress {
-    /// The number of departed tracking clients when the latest pass started.
-    departures: u64,
-    /// The shard and the cursor in its table. `None` between passes.
-    position: Option<(usize, u64)>,
-}
 
 /// Records the keys that a tracking client has just read. Their shards must still be latched.
 #[cold]
@@ -89,59 +80,54 @@ impl Executor {
         }
     }
 
-    /// Removes the records of clients that have stopped tracking, within the time budget.
-    fn prune_tracked_keys(&mut self) {
-        let server = self.server.clone();
-        let store = &server.engine.store;
-        let (progress, departures) = (&mut self.worker.cron.tracking, store.tracking.departures());
-        if progress.position.is_none() && progress.departures != departures {
-            *progress = PruneProgress { departures, position: Some((self.worker_id, 0)) };
+    /// Requests passes over the tracking tables if clients have stopped tracking. Returns the
+    /// percentage of this cron tick that the tables need.
+    pub(super) fn start_tracking_tick(&mut self) -> u64 {
+        let (server, departures) = (&self.server, &mut self.worker.cron.tracking_departures);
+        let (store, passes) = (&server.engine.store, &server.maintenance.tracking);
+        let tracking = &store.tracking;
+        if !tracking.is_enabled() {
+            return 0;
         }
-        let start = self.ticks();
-        while let Some((shard, cursor)) = self.worker.cron.tracking.position
-            && self.micros(self.ticks().wrapping_sub(start)) < PRUNE_BUDGET_US
-            && self.is_in_batch()
-        {
-            if !store.shards.spin_lock(&mut self.held, shard) {
-                return self.release();
+        if self.worker_id == 0 && passes.is_complete() {
+            let latest = tracking.departures();
+            let has_departures = std::mem::replace(departures, latest) != latest;
+            if !tracking.has_clients() && tracking.keys() == 0 {
+                server.messaging.trackers.publish_counts(tracking);
+            } else if has_departures || !tracking.has_clients() {
+                passes.request(0..store.shards.count());
             }
-            let is_tracking = |id| server.messaging.trackers.contains(id);
-            let cursor = self.keyspace(0).prune_readers(shard, cursor, is_tracking);
-            self.release();
-            let shard = if cursor == 0 { shard + server.worker_count() } else { shard };
-            self.worker.cron.tracking.position =
-                (shard < store.shards.count()).then_some((shard, cursor));
+        }
+        let max = server.config.tracking_table_max_keys.get() as usize;
+        if passes.is_complete() && !(1..tracking.keys()).contains(&max) {
+            0
+        } else {
+            STEADY_PERCENT
         }
     }
 
-    /// Periodic maintenance of the tracked keys in the home shards.
-    pub fn tracking_cron(&mut self) {
-        let server = self.server.clone();
-        let tracking = &server.engine.store.tracking;
-        if !tracking.is_enabled() || !self.enter_batch() {
-            return;
-        }
-        if tracking.has_clients() {
-            self.prune_tracked_keys();
-            self.limit_tracked_keys();
-        } else {
-            // No tracking client is left, so drop the entries without sending invalidations.
-            let mut removed = Vec::new();
-            for shard in
-                (self.worker_id..server.engine.store.shards.count()).step_by(server.worker_count())
-            {
-                if server.engine.store.shards.try_lock(&mut self.held, shard) {
-                    removed.extend(self.keyspace(0).take_unused_tracking_table(shard));
+    /// Removes the records of clients that have stopped tracking, and those above the limit.
+    pub(super) fn run_tracking_slice(&mut self, _left_us: u64) -> TaskProgress {
+        let (server, mut removed) = (self.server.clone(), Vec::new());
+        let store = &server.engine.store;
+        let progress =
+            self.run_passes(&server.maintenance.tracking, TASK_SLICE_US, |this, shard, cursor| {
+                if !store.shards.spin_lock(&mut this.held, shard) {
+                    return PassStep::Busy;
                 }
-                self.release();
-            }
-            if !removed.is_empty() {
-                lazy_free::free_in_background(removed);
-            }
-            if tracking.keys() == 0 {
-                server.messaging.trackers.publish_counts(tracking);
-            }
+                // If no tracking client is left, the entries are dropped without invalidations.
+                removed.extend(this.keyspace(0).take_unused_tracking_table(shard));
+                let is_tracking = |id| server.messaging.trackers.contains(id);
+                *cursor = this.keyspace(0).prune_readers(shard, *cursor, is_tracking);
+                this.release();
+                if *cursor == 0 { PassStep::Ended(NextPass::OnRequest) } else { PassStep::More }
+            });
+        if !removed.is_empty() {
+            lazy_free::free_in_background(removed);
         }
-        self.leave_batch();
+        if progress == TaskProgress::Done && store.tracking.has_clients() {
+            self.limit_tracked_keys();
+        }
+        progress
     }
 }

@@ -1,16 +1,13 @@
 //! Decides when active defragmentation runs and how much CPU time it gets, and trims an idle server.
 //! `dispatch/maintenance/defrag.rs` does the work. See `docs/internals/defragmentation.md`.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 
 use parking_lot::Mutex;
 use tsubame_base::sys::trim::{Sample, Trim, TrimPolicy};
 use tsubame_base::sys::{allocator, monotonic_ms, os, unix_ms};
 use tsubame_config::Config;
-use tsubame_storage::keyspace::ShardDefrag;
 use tsubame_storage::stats::OverLimitTimer;
 
 use super::Server;
@@ -41,24 +38,18 @@ pub struct DefragState {
     is_churning: AtomicBool,
     /// The number of trims so far. For each, every worker releases its caches.
     pub trims: AtomicU64,
+    /// The number of passes so far.
+    pub passes: AtomicU64,
+    /// The time that the workers have spent on the current one.
+    pub used_us: AtomicU64,
     /// Measures the time during which passes run.
     pub timer: OverLimitTimer,
 }
 
-/// One worker's part of a pass.
-#[derive(Debug, Default)]
-pub struct WorkerPass {
-    /// The home shards that are not complete.
-    pub shards: VecDeque<(usize, ShardDefrag)>,
-    pub used_us: u64,
-    pub hits: u64,
-    pub misses: u64,
-}
-
 #[derive(Debug, Default)]
 struct Controller {
-    /// The parts of the current pass, by worker. Empty if no pass is running.
-    pass: Vec<Arc<Mutex<WorkerPass>>>,
+    /// During a pass, the allocations that had been moved and left before it.
+    pass: Option<[u64; 2]>,
     bytes_before_pass: u64,
     /// After an ineffective pass: no pass starts before this time, unless there are at least this
     /// many fragmented bytes.
@@ -140,12 +131,7 @@ impl DefragState {
         self.is_churning.load(Ordering::Relaxed)
     }
 
-    /// Returns a worker's part of the current pass. It is dropped when that ends.
-    pub fn part(&self, worker: usize) -> Weak<Mutex<WorkerPass>> {
-        self.controller.lock().pass.get(worker).map(Arc::downgrade).unwrap_or_default()
-    }
-
-    /// Starts, continues or ends a pass.
+    /// Starts, continues or ends a pass. Runs on the `memory` thread.
     pub fn tick(&self, server: &Server) {
         let mut controller = self.controller.lock();
         controller.advance_trim(server);
@@ -153,7 +139,7 @@ impl DefragState {
             self.is_churning.store(is_churning, Ordering::Relaxed);
         }
         let is_resting = controller.trim.is_none()
-            && controller.pass.is_empty()
+            && controller.pass.is_none()
             && !server.debug.forces_defrag.load(Ordering::Relaxed)
             && controller.trim_policy.may_rest(monotonic_ms());
         self.is_resting.store(is_resting, Ordering::Relaxed);
@@ -176,7 +162,8 @@ impl Controller {
         let config = &*server.config;
         let is_forced = server.debug.forces_defrag.load(Ordering::Relaxed);
         if !config.activedefrag.get() && !is_forced {
-            (self.pass, self.backoff) = (Vec::new(), None);
+            (self.pass, self.backoff) = (None, None);
+            server.maintenance.defrag.clear();
             return 0;
         }
         let maxmemory = config.maxmemory.get();
@@ -200,18 +187,11 @@ impl Controller {
         // memory only near its end.
         let is_urgent = is_forced || is_near_limit(server);
         let effort = |it: Fragmentation| if is_urgent { max } else { it.cpu_percent(config) };
-        // A part is locked while its worker runs a slice.
-        let is_complete = |part: &Arc<Mutex<WorkerPass>>| {
-            part.try_lock().is_some_and(|part| part.shards.is_empty())
-        };
-        if !self.pass.iter().all(is_complete) {
+        if self.pass.is_some() && !server.maintenance.defrag.is_complete() {
             // Slabs become empty only late in a pass, so the effort is not lowered before its end.
             return effort(Fragmentation::read()).max(cpu_percent).min(max);
         }
-        let was_running = !self.pass.is_empty();
-        if was_running {
-            self.end_pass();
-        }
+        let was_running = self.pass.take().map(|before| self.end_pass(server, before)).is_some();
         let fragmentation = Fragmentation::read();
         self.backoff.take_if(|(until_ms, bytes)| {
             monotonic_ms() >= *until_ms || fragmentation.bytes >= *bytes
@@ -265,9 +245,10 @@ impl Controller {
                 }
             }
             Some(TrimStep::Defragment) => Some(TrimStep::ReleaseCaches),
-            Some(_) if !self.pass.is_empty() || self.is_purging() => return,
+            Some(_) if self.pass.is_some() || self.is_purging() => return,
             Some(TrimStep::ReleaseCaches) => {
                 server.memory.defrag.trims.fetch_add(1, Ordering::Relaxed);
+                allocator::flush_thread_cache();
                 Some(TrimStep::Wait)
             }
             Some(TrimStep::Wait) => Some(TrimStep::ReleasePages),
@@ -304,7 +285,7 @@ impl Controller {
         self.purge.as_ref().is_some_and(|purge| !purge.is_finished())
     }
 
-    /// A purge is too slow for a worker, and on the lazy-free thread it would delay eviction. If the
+    /// A purge would delay the next ticks, and on the lazy-free thread it would delay eviction. If its
     /// thread cannot start, the pages are released at the usual time.
     fn start_purge(&mut self, then: fn()) {
         let purge = move || {
@@ -315,23 +296,20 @@ impl Controller {
     }
 
     fn start_pass(&mut self, server: &Server) {
-        let (shards, workers) = (server.engine.store.shards.count(), server.worker_count());
-        let part = |worker| {
-            let home_shards = (worker..shards).step_by(workers);
-            let shards = home_shards.map(|shard| (shard, ShardDefrag::default())).collect();
-            Arc::new(Mutex::new(WorkerPass { shards, ..WorkerPass::default() }))
-        };
-        self.pass = (0..workers).map(part).collect();
+        let state = &server.memory.defrag;
+        state.passes.fetch_add(1, Ordering::Relaxed);
+        state.used_us.store(0, Ordering::Relaxed);
+        self.pass = Some(hits_and_misses(server));
+        server.maintenance.defrag.request(0..server.engine.store.shards.count());
     }
 
-    fn end_pass(&mut self) {
+    fn end_pass(&mut self, server: &Server, before: [u64; 2]) {
         allocator::refresh();
-        let (mut hits, mut misses, mut used_us) = (0, 0, 0);
-        for part in std::mem::take(&mut self.pass) {
-            let part = part.lock();
-            (hits, misses, used_us) =
-                (hits + part.hits, misses + part.misses, used_us + part.used_us);
-        }
+        // `CONFIG RESETSTAT` restarts the counts.
+        let after = hits_and_misses(server);
+        let [hits, misses] =
+            [0, 1].map(|it| after[it].checked_sub(before[it]).unwrap_or(after[it]));
+        let used_us = server.memory.defrag.used_us.load(Ordering::Relaxed);
         let bytes = Fragmentation::read().bytes;
         let is_effective = hits * EFFECTIVE_DIVISOR > hits + misses
             || self.bytes_before_pass.saturating_sub(bytes) * EFFECTIVE_DIVISOR > 2 * bytes;
@@ -340,4 +318,8 @@ impl Controller {
             (monotonic_ms() + wait_ms, bytes + bytes / 4)
         });
     }
+}
+
+fn hits_and_misses(server: &Server) -> [u64; 2] {
+    [server.total(|it| it.defrag_hits.get()), server.total(|it| it.defrag_misses.get())]
 }

@@ -19,8 +19,10 @@ mod fieldsets;
 mod held_messages;
 mod hot_keys;
 mod listen;
+mod maintenance;
 pub mod member_auth;
 mod memory_limits;
+mod memory_monitor;
 mod notify;
 mod pause;
 mod placement;
@@ -69,7 +71,7 @@ pub use client::{
 };
 pub use databases::{ClientLimits, DatabaseState, DatabaseStates, Lane};
 pub use debug_switches::{DebugSwitches, REPLY_PEAK_RESET_MS};
-pub use defrag::{DefragState, WorkerPass};
+pub use defrag::DefragState;
 pub use deployment::{Deployment, Membership};
 pub use describe_client::{
     FLAG_LETTERS, capabilities, describe_client, flag_letters, redirect_id, truncate_at_nul,
@@ -78,7 +80,9 @@ pub use fieldsets::{Fieldset, Fieldsets};
 pub use held_messages::HeldMessages;
 pub use hot_keys::{HotKeyReport, HotKeyTracker, ResourceUsage};
 pub use listen::{ListenError, Listeners, bind_admin, bind_all, check_addresses};
+pub use maintenance::{Maintenance, NextPass, ShardPasses};
 pub use memory_limits::{CHECKED_VALUE_BYTES_MIN, LimitState};
+pub use memory_monitor::MemoryMonitor;
 pub use pause::{PauseKind, PausePurpose, PauseState};
 pub use placement::{Affinity, ConnLoad, Placement};
 pub use services::{LogSink, Services};
@@ -128,6 +132,7 @@ pub struct Server {
     pub debug: DebugSwitches,
     pub network: Network,
     pub memory: Memory,
+    pub maintenance: Maintenance,
     pub databases: DatabaseStates,
     /// `None` unless tiered storage is enabled.
     pub tiering: Option<tiering::Tiering>,
@@ -158,6 +163,8 @@ pub struct Engine {
 
 /// The shared state of the workers. Each slice is indexed by worker ID.
 pub struct Workers {
+    /// See [`Workers::active_count`].
+    pub active: AtomicUsize,
     pub mailboxes: Box<[WorkerMailbox]>,
     pub inputs: Box<[WorkerInput]>,
     /// The number of connections that one worker has passed to another.
@@ -170,6 +177,15 @@ pub struct Workers {
     /// The number of connections of each worker, for assigning new ones.
     pub conn_counts: Box<[AtomicUsize]>,
     pub placement: parking_lot::Mutex<Placement>,
+}
+
+impl Workers {
+    /// Returns the number of *active* workers, which is at least 1. They have the lowest IDs, and
+    /// maintain all shards. The others are *parked*.
+    #[inline]
+    pub fn active_count(&self) -> usize {
+        self.active.load(Ordering::Relaxed)
+    }
 }
 
 /// The clients that receive messages other than replies.
@@ -194,6 +210,7 @@ pub struct Memory {
     pub open_dumps: parking_lot::Mutex<Vec<Weak<parking_lot::Mutex<PayloadWriter>>>>,
     pub lazy_free: tsubame_base::sys::LazyFree,
     pub defrag: DefragState,
+    pub monitor: MemoryMonitor,
     /// If the last snapshot that was loaded came from a server with many compressed values: about
     /// the memory that this server used. Otherwise 0.
     pub loaded_bytes_max: AtomicU64,
@@ -376,7 +393,7 @@ impl Server {
     /// Corrects the memory accounting from the allocator's statistics. It drifts when threads other
     /// than workers allocate or free. The query is expensive, mainly because it pollutes the CPU
     /// caches.
-    pub fn correct_accounting(&self) {
+    fn correct_accounting(&self) {
         if !self.memory.defrag.is_resting() {
             self.memory.accounting.correct();
         }

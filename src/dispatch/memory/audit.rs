@@ -46,7 +46,7 @@ pub fn run_audit(
 pub(super) fn start_due_audit(server: &Arc<Server>) {
     let store = &server.engine.store;
     // Expiry and eviction do not count as changes.
-    let version = server.total(|worker| worker.dirty.get()) ^ (store.key_count() << 32);
+    let version = || server.total(|worker| worker.dirty.get()) ^ (store.key_count() << 32);
     let Some(audit) = store.compaction.dictionaries.start_audit(version) else { return };
     let owned = server.clone();
     let thread = thread::Builder::new().name("dictionary".into());

@@ -2,7 +2,6 @@
 //!
 //! See `docs/internals/compact-entries.md`.
 
-use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 use tsubame_base::sys::temporary::counted_balance;
@@ -13,14 +12,14 @@ use tsubame_storage::keyspace::{
 use super::audit::start_due_audit;
 use super::cycle::{BACKGROUND_PERCENT, Cycle, REPEAT_MS};
 use crate::dispatch::executor::Executor;
+use crate::dispatch::maintenance::scans::PassStep;
 use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
 use crate::dispatch::ticks_per_second;
 use crate::memory_policy::{
     CacheCounts, RECHECK_MS, Relief, SAMPLE_BYTES, Shortfall, WriteOnlyDetector, large_part,
     usable_bytes, write_only_allowance,
 };
-use crate::server::RejectReason;
-use crate::server::command::Stop;
+use crate::server::{NextPass, RejectReason};
 
 /// The entries that the background sweep may visit in a second without finding work: while the
 /// keyspace changes, when the search never ends, and otherwise. It earns another visit for this many
@@ -29,29 +28,20 @@ const BUSY_VISITS_PER_SECOND: u64 = 4000;
 const VISITS_PER_SECOND: u64 = 40_000;
 const BYTES_PER_VISIT: u64 = 64;
 
-/// The state of a worker's background sweep.
+/// A worker's part in the background sweep.
 #[derive(Debug, Default)]
 pub(in crate::dispatch) struct BackgroundSweep {
-    /// The home shards with an unfinished pass. They take turns, one step each.
-    shards: VecDeque<ShardPass>,
-    next_pass_ms: u64,
-    /// The counters that showed the activity of the server when the last pass started.
-    activity: [u64; 6],
-    needs_another_pass: bool,
     /// The entries that it may still visit.
     visits: u64,
     /// The changes of all workers at the last tick.
     changes: u64,
-    /// Only worker 0 uses this.
+    /// Only worker 0 uses the other fields.
+    next_pass_ms: u64,
+    /// At the last request for passes, the counters that show changes of values, and those that
+    /// show changes of the way to compress them.
+    activity: [u64; 3],
+    compression: [u32; 3],
     write_only: WriteOnlyDetector,
-}
-
-#[derive(Debug)]
-struct ShardPass {
-    shard: u16,
-    position: SweepPosition,
-    /// Another pass has been requested since this one started.
-    repeats: bool,
 }
 
 /// The state of a worker's urgent sweep, which makes *revolutions* through all shards.
@@ -170,52 +160,59 @@ impl Executor {
         Some(step)
     }
 
-    /// Starts a pass of the background sweep if the keyspace may have changed since the last one.
-    /// Returns the percentage of this cron tick that it needs.
+    /// Returns the percentage of this cron tick that the background sweep needs.
     pub(in crate::dispatch) fn start_sweep_tick(&mut self) -> u64 {
         let server = self.server.clone();
         let compaction = &server.engine.store.compaction;
         if self.worker_id == 0 {
             compaction.tick(ticks_per_second(&server));
-            // Without compression, no sweep would move the values of a retired dictionary.
-            if server.config.string_compression.get() {
-                start_due_audit(&server);
-            }
             let limit = compaction.memory_limit();
             if limit == 0 || server.memory_above(usable_bytes(limit)) == 0 {
                 compaction.count_read_growth(u64::MAX);
             }
             self.detect_write_only_cache();
+            self.request_sweep_if_due();
         }
-        if server.memory.limit_state.write_only_allowance() > 0 {
+        if server.memory.limit_state.write_only_allowance() > 0
+            || server.maintenance.sweep.is_complete()
+        {
             return 0;
         }
         let state = &mut self.worker.cron.sweep;
-        let is_due = !(1..=REPEAT_MS).contains(&state.next_pass_ms.saturating_sub(self.now_ms));
-        if is_due || compaction.is_forced {
-            let activity = [
-                server.total(|worker| worker.dirty.get()),
-                compaction.pending_bytes(),
-                compaction.hot_entries.load(Ordering::Relaxed),
-                compaction.dictionaries.generation().into(),
-                compaction.dictionaries.trainings().into(),
-                server.config.string_compression.get().into(),
-            ];
-            state.next_pass_ms = self.now_ms + REPEAT_MS;
-            let has_changed = std::mem::replace(&mut state.activity, activity) != activity;
-            if std::mem::take(&mut state.needs_another_pass) || has_changed {
-                let shard_count = server.engine.store.shards.count();
-                state.start_pass((self.worker_id..shard_count).step_by(server.worker_count()));
-            }
-        }
-        if state.shards.is_empty() {
-            return 0;
-        }
         let changes = server.total(|worker| worker.dirty.get());
         let is_busy = std::mem::replace(&mut state.changes, changes) != changes;
         let rate = if is_busy { BUSY_VISITS_PER_SECOND } else { VISITS_PER_SECOND };
         state.visits = rate.min(state.visits + rate / ticks_per_second(&server));
         BACKGROUND_PERCENT
+    }
+
+    /// Once a second, requests passes in the shards where the background sweep may find work.
+    fn request_sweep_if_due(&mut self) {
+        let (server, state) = (&self.server, &mut self.worker.cron.sweep);
+        let (store, compaction) = (&server.engine.store, &server.engine.store.compaction);
+        let is_early = (1..=REPEAT_MS).contains(&state.next_pass_ms.saturating_sub(self.now_ms));
+        if is_early && !compaction.is_forced {
+            return;
+        }
+        state.next_pass_ms = self.now_ms + REPEAT_MS;
+        let (dictionaries, compresses) =
+            (&compaction.dictionaries, server.config.string_compression.get());
+        // Without compression, no sweep would move the values of a retired dictionary.
+        if compresses {
+            start_due_audit(server);
+        }
+        let activity = [
+            server.total(|worker| worker.dirty.get()),
+            compaction.pending_bytes(),
+            compaction.hot_entries.load(Ordering::Relaxed),
+        ];
+        let compression = [dictionaries.generation(), dictionaries.trainings(), compresses.into()];
+        let has_changed = std::mem::replace(&mut state.activity, activity) != activity;
+        // Tiered storage changes values without counting their pending bytes.
+        let needs_all = std::mem::replace(&mut state.compression, compression) != compression
+            || has_changed && (compaction.is_forced || store.is_tiered());
+        let has_work = |shard: &usize| needs_all || has_changed && store.has_pending_bytes(*shard);
+        server.maintenance.sweep.request((0..store.shards.count()).filter(has_work));
     }
 
     fn detect_write_only_cache(&mut self) {
@@ -243,56 +240,35 @@ impl Executor {
         });
     }
 
-    pub(in crate::dispatch) fn run_sweep_slice(&mut self) -> TaskProgress {
-        let (server, start) = (self.server.clone(), self.ticks());
-        let store = &server.engine.store;
-        let mut compressor = store.compaction.compressor(Urgency::Low);
-        while let Some(&ShardPass { shard, mut position, repeats }) =
-            self.worker.cron.sweep.shards.front()
-            && self.worker.cron.sweep.visits > 0
-            && !compressor.is_waiting()
-        {
-            if self.micros(self.ticks().wrapping_sub(start)) >= TASK_SLICE_US {
-                return TaskProgress::More;
-            }
-            let balance = counted_balance();
-            let Some(step) = self.run_sweep_step(
-                shard.into(),
-                &mut position,
-                Sweep::Background,
-                &mut compressor,
-            ) else {
-                self.worker.cron.sweep.shards.rotate_left(1);
-                return TaskProgress::Stopped(Stop::Retry);
-            };
-            store.compaction.count_read_growth((balance - counted_balance()).max(0) as u64);
-            let state = &mut self.worker.cron.sweep;
-            let earned = step.tried_bytes as u64 / BYTES_PER_VISIT;
-            state.visits = (state.visits + earned).saturating_sub(step.visited.max(1) as u64);
-            state.needs_another_pass |= step.needs_another_lap;
-            state.shards.pop_front();
-            let repeats = repeats || step.has_left_nodes;
-            if repeats || !step.has_ended_shard {
-                let repeats = repeats && !step.has_ended_shard;
-                state.shards.push_back(ShardPass { shard, position, repeats });
-            }
-        }
-        TaskProgress::Done
-    }
-}
-
-impl BackgroundSweep {
-    /// Requests a pass in each shard. One that is still in a pass does not hold up the others.
-    fn start_pass(&mut self, shards: impl Iterator<Item = usize>) {
-        self.shards.iter_mut().for_each(|pass| pass.repeats = true);
-        let mut running = Vec::from_iter(self.shards.iter().map(|pass| pass.shard));
-        running.sort_unstable();
-        for shard in
-            shards.map(|shard| shard as u16).filter(|shard| running.binary_search(shard).is_err())
-        {
-            let position = SweepPosition::default();
-            self.shards.push_back(ShardPass { shard, position, repeats: false });
-        }
+    pub(in crate::dispatch) fn run_sweep_slice(&mut self, _left_us: u64) -> TaskProgress {
+        let server = self.server.clone();
+        let compaction = &server.engine.store.compaction;
+        let mut compressor = compaction.compressor(Urgency::Low);
+        self.run_passes(
+            &server.maintenance.sweep,
+            TASK_SLICE_US,
+            |this, shard, (position, next)| {
+                if this.worker.cron.sweep.visits == 0 || compressor.is_waiting() {
+                    return PassStep::Paused;
+                }
+                let balance = counted_balance();
+                let Some(step) =
+                    this.run_sweep_step(shard, position, Sweep::Background, &mut compressor)
+                else {
+                    return PassStep::Busy;
+                };
+                compaction.count_read_growth((balance - counted_balance()).max(0) as u64);
+                let (visits, earned) =
+                    (&mut this.worker.cron.sweep.visits, step.tried_bytes as u64 / BYTES_PER_VISIT);
+                *visits = (*visits + earned).saturating_sub(step.visited.max(1) as u64);
+                if step.has_left_nodes {
+                    *next = NextPass::Now;
+                } else if step.needs_another_lap {
+                    *next = NextPass::Later.max(*next);
+                }
+                if step.has_ended_shard { PassStep::Ended(*next) } else { PassStep::More }
+            },
+        )
     }
 }
 
@@ -303,20 +279,5 @@ impl UrgentSweep {
         self.deficit_bytes = (self.deficit_bytes + large_part(spared)).saturating_sub(tried);
         self.passed_shards += usize::from(step.has_ended_shard);
         self.position = if step.has_ended_shard { SweepPosition::default() } else { position };
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn new_pass_does_not_wait_for_a_slow_shard() {
-        let mut sweep = BackgroundSweep::default();
-        sweep.start_pass(0..3);
-        sweep.shards.retain(|pass| pass.shard == 1);
-        sweep.start_pass(0..3);
-        let passes = Vec::from_iter(sweep.shards.iter().map(|pass| (pass.shard, pass.repeats)));
-        assert_eq!(passes, [(1, true), (0, false), (2, false)]);
     }
 }

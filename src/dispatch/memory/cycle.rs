@@ -25,6 +25,8 @@ pub(super) const REPEAT_MS: u64 = 1000;
 pub(super) const BACKGROUND_PERCENT: u64 = 20;
 pub(in crate::dispatch) const STEADY_PERCENT: u64 = 1;
 
+const DEFAULT_TENACITY: i64 = 10;
+
 /// One run of the loop.
 pub(in crate::dispatch) struct Cycle<'a> {
     server: &'a Server,
@@ -215,15 +217,19 @@ impl Executor {
         }
     }
 
-    /// Returns the time for which one step may run without a break, in microseconds.
+    /// Returns the time for which one step may run without a break, in microseconds. Only writers
+    /// wait for longer than a time slice, unless the tenacity has been raised.
     fn step_budget_us(&self) -> u64 {
-        budget_us(self.server.config.maxmemory_eviction_tenacity.get())
+        match self.server.config.maxmemory_eviction_tenacity.get() {
+            ..=DEFAULT_TENACITY if self.worker.eviction.is_background => TASK_SLICE_US,
+            tenacity => budget_us(tenacity),
+        }
     }
 
     /// Like [`Executor::step_budget_us`], but at most that of the default tenacity. Demotion makes
     /// progress only while its worker also runs other tasks.
     pub(in crate::dispatch) fn demotion_budget_us(&self) -> u64 {
-        self.step_budget_us().min(budget_us(10))
+        self.step_budget_us().min(budget_us(DEFAULT_TENACITY))
     }
 
     #[inline]

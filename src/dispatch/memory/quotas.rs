@@ -5,16 +5,21 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 use tsubame_storage::keyspace::{DbFilter, EvictionScope};
 
 use super::compaction::UrgentSweep;
 use super::cycle::{BACKGROUND_PERCENT, STEADY_PERCENT};
-use crate::dispatch::BackgroundWriter;
 use crate::dispatch::executor::Executor;
+use crate::dispatch::maintenance::scans::PassStep;
 use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
+use crate::dispatch::{BackgroundWriter, ticks_per_second};
 use crate::memory_policy::{self, Evicts, Limit, MemoryPressure, Progress, Relief, Shortfall};
-use crate::server::command::Stop;
+use crate::server::NextPass;
+
+/// In each tick, the scan checks at least this many shards for changes, and all within a second.
+const SHARDS_PER_TICK_MIN: usize = 16;
 
 /// A worker's part in the quotas.
 #[derive(Debug, Default)]
@@ -22,12 +27,9 @@ pub(in crate::dispatch) struct QuotaState {
     pub(super) sweeps: BTreeMap<u16, UrgentSweep>,
     /// For each database whose last writer ran out of time, the ticks at which it began and ended.
     unfinished: BTreeMap<u16, Range<u64>>,
-    /// The next home shard and database of the running pass of the scan.
-    position: Option<(usize, u16)>,
-    /// Whether that pass counts memory, or stops the counting.
+    /// Only for worker 0: the next shard to check, and whether the last passes counted memory.
+    next_shard: usize,
     is_counting: bool,
-    /// This pass, and the one before it, has found keys that are not counted yet.
-    has_uncounted: [bool; 2],
     /// The database whose quota has the next turn.
     next_quota: u16,
     /// Not all quotas have been enforced in this tick.
@@ -125,32 +127,49 @@ impl Executor {
         })
     }
 
-    /// Starts a pass of the scan. Returns the percentage of this cron tick that it needs.
+    /// Returns the percentage of this cron tick that the scan and the quotas need.
     pub(in crate::dispatch) fn start_quota_tick(&mut self) -> u64 {
-        let (is_set, state) =
-            (self.server.config.database_limits.is_set(), &mut self.worker.cron.quotas);
-        if is_set != state.is_counting {
-            *state = QuotaState {
-                is_counting: is_set,
-                has_uncounted: [true; 2],
-                ..QuotaState::default()
-            };
-        } else if !is_set && state.position.is_none() {
-            return 0;
+        let is_set = self.server.config.database_limits.is_set();
+        if self.worker_id == 0 {
+            self.request_memory_counts(is_set);
         }
-        state.position.get_or_insert((self.worker_id, 0));
-        state.has_due_quotas = true;
-        let is_urgent = std::mem::take(&mut state.is_behind) || state.has_uncounted.contains(&true);
-        if is_urgent { BACKGROUND_PERCENT } else { STEADY_PERCENT }
+        let (shared, state) = (&self.server.maintenance, &mut self.worker.cron.quotas);
+        if !is_set {
+            (state.sweeps, state.unfinished) = Default::default();
+        }
+        let is_complete = shared.quotas.is_complete();
+        state.has_due_quotas = is_set;
+        match std::mem::take(&mut state.is_behind) {
+            false if is_complete && !is_set => 0,
+            false if !shared.has_uncounted_keys.load(Ordering::Relaxed) => STEADY_PERCENT,
+            _ => BACKGROUND_PERCENT,
+        }
     }
 
-    pub(in crate::dispatch) fn run_quota_slice(&mut self) -> TaskProgress {
+    fn request_memory_counts(&mut self, is_set: bool) {
+        let (shared, state) = (&self.server.maintenance, &mut self.worker.cron.quotas);
+        let shard_count = self.server.engine.store.shards.count();
+        if std::mem::replace(&mut state.is_counting, is_set) != is_set {
+            shared.has_uncounted_keys.store(true, Ordering::Relaxed);
+            shared.quotas.request(0..shard_count);
+        } else if is_set {
+            if shared.quotas.is_complete() {
+                shared.has_uncounted_keys.store(false, Ordering::Relaxed);
+            }
+            let count = shard_count.div_ceil(ticks_per_second(&self.server) as usize);
+            let shards = state.next_shard..state.next_shard + count.max(SHARDS_PER_TICK_MIN);
+            state.next_shard = shards.end % shard_count;
+            shared.quotas.request(shards.map(|shard| shard % shard_count));
+        }
+    }
+
+    pub(in crate::dispatch) fn run_quota_slice(&mut self, _left_us: u64) -> TaskProgress {
         let progress = self.count_memory();
         if !self.worker.cron.quotas.has_due_quotas {
             return progress;
         }
         let (limits, worker_count) =
-            (self.server.config.database_limits.all(), self.server.worker_count());
+            (self.server.config.database_limits.all(), self.server.workers.active_count());
         let next = self.worker.cron.quotas.next_quota;
         for (&db, _) in limits.range(next..).chain(limits.range(..next)) {
             if usize::from(db) % worker_count == self.worker_id
@@ -165,31 +184,29 @@ impl Executor {
         progress
     }
 
-    /// Advances the pass for one time slice. It is repeated at once while keys are not counted.
+    /// Advances the passes for one time slice. Each is repeated at once while keys are not counted.
     fn count_memory(&mut self) -> TaskProgress {
-        let (server, start) = (self.server.clone(), self.ticks());
-        let shards = &server.engine.store.shards;
-        while let Some((shard, db)) = self.worker.cron.quotas.position {
-            let state = &mut self.worker.cron.quotas;
-            if shard >= shards.count() {
-                state.has_uncounted = [false, state.has_uncounted[0]];
-                state.position = state.has_uncounted[1].then_some((self.worker_id, 0));
-                continue;
-            } else if !shards.spin_lock(&mut self.held, shard) {
-                return TaskProgress::Stopped(Stop::Retry);
+        let server = self.server.clone();
+        let (shared, shards) = (&server.maintenance, &server.engine.store.shards);
+        let is_counting = server.config.database_limits.is_set();
+        self.run_passes(&shared.quotas, TASK_SLICE_US, |this, shard, (first_db, next)| {
+            if !shards.spin_lock(&mut this.held, shard) {
+                return PassStep::Busy;
             }
-            let step = shards.data_mut(&mut self.held, shard).count_memory(db, state.is_counting);
-            if let Some((db, false)) = step {
-                state.has_uncounted[0] = true;
+            let data = shards.data_mut(&mut this.held, shard);
+            let step = data.count_memory(*first_db, is_counting);
+            if step.is_some_and(|(db, _)| data.db(db).has_uncounted_changes()) {
+                *next = NextPass::Later.max(*next);
+            }
+            this.release();
+            let Some((db, is_counted)) = step else { return PassStep::Ended(*next) };
+            if !is_counted {
+                shared.has_uncounted_keys.store(true, Ordering::Relaxed);
                 server.databases.get(db).limit_state.reset_backlog();
+                *next = NextPass::Now;
             }
-            let next_shard = (shard + server.worker_count(), 0);
-            state.position = Some(step.map_or(next_shard, |(db, _)| (shard, db + 1)));
-            self.release();
-            if self.micros(self.ticks().wrapping_sub(start)) >= TASK_SLICE_US {
-                return TaskProgress::More;
-            }
-        }
-        TaskProgress::Done
+            *first_db = db + 1;
+            PassStep::More
+        })
     }
 }

@@ -39,6 +39,10 @@ pub struct EvictionState {
     checked_balance: Option<i64>,
     /// The next eviction cycle must take a new census.
     pub(super) needs_census: bool,
+    /// The worker's number of changes at the last check.
+    checked_changes: u64,
+    /// The running cycle makes room for no writer of this worker.
+    pub(super) is_background: bool,
 }
 
 impl EvictionState {
@@ -201,7 +205,13 @@ impl Executor {
         }
         self.publish_memory();
         let lock_request = self.worker.eviction.lock_request.take();
+        let (changes, state) = (self.stats.dirty.get(), &mut self.worker.eviction);
+        state.is_background = std::mem::replace(&mut state.checked_changes, changes) == changes
+            && !state.has_parked_clients
+            && !state.needs_census
+            && limit.hard.is_some();
         let (pressure, usage) = self.enforce(None, limit);
+        self.worker.eviction.is_background = false;
         if usage.write_only_allowance > 0 && usage.used < usable_bytes(limit.soft) {
             // Keys have been deleted, or the limit was raised. New data may fit if it is compact.
             self.limit_state(None).end_overflow();

@@ -17,7 +17,6 @@ use tsubame_storage::keyspace::{
 use crate::dispatch::executor::Executor;
 use crate::dispatch::memory::cycle::{Cycle, STEADY_PERCENT};
 use crate::dispatch::task::{TASK_SLICE_US, TaskProgress};
-use crate::dispatch::ticks_per_second;
 use crate::memory_policy::{
     RECHECK_MS, Relief, Shortfall, TierUsage, Usage, demotion_limit_bytes, demotion_target_bytes,
     reserve, slack,
@@ -97,24 +96,39 @@ impl Executor {
         };
     }
 
-    /// Continues an exhausted scan slowly, because a value can become eligible without any growth
-    /// of memory. Also moves the old chunks of time series. Only one worker calls this.
-    pub fn demotion_cron(&mut self) {
-        let server = self.server.clone();
-        let Some(tiering) = &server.tiering else { return };
-        self.demote_by_age(tiering);
-        let (max, used_bytes) = (server.config.maxmemory.get(), server.memory_above(0));
-        let demotes_all = tiering.tier.demotes_all();
-        if (demotes_all || max > 0 && used_bytes > demotion_target_bytes(max)) && self.enter_batch()
-        {
-            let goal_bytes = if demotes_all { 0 } else { demotion_target_bytes(max) };
-            let budget_us = self.cron_scan_budget_us();
-            let request = ScanRequest { max, used_bytes, goal_bytes, budget_us, flushes: true };
-            self.scan_for_demotion(tiering, request);
-            self.leave_batch();
-        } else if let Some(mut demoter) = tiering.demoter.try_lock() {
+    /// Returns the percentage of this cron tick in which worker 0 continues an exhausted scan,
+    /// because a value can become eligible without any growth of memory.
+    pub(in crate::dispatch) fn start_demotion_tick(&mut self) -> u64 {
+        let Some(tiering) = self.server.tiering.as_ref().filter(|_| self.worker_id == 0) else {
+            return 0;
+        };
+        if let Some(mut demoter) = tiering.demoter.try_lock() {
             // Deletions may have ended the pressure before the batch was full.
             self.submit_batch(tiering, &mut demoter);
+        }
+        let max = self.server.config.maxmemory.get();
+        let is_due = tiering.tier.demotes_all()
+            || max > 0 && self.server.memory_above(demotion_target_bytes(max)) > 0;
+        if is_due { STEADY_PERCENT } else { 0 }
+    }
+
+    pub(in crate::dispatch) fn run_demotion_slice(&mut self, left_us: u64) -> TaskProgress {
+        let server = self.server.clone();
+        let Some(tiering) = &server.tiering else { return TaskProgress::Done };
+        let (max, used_bytes) = (server.config.maxmemory.get(), server.memory_above(0));
+        let goal_bytes = match tiering.tier.demotes_all() {
+            true => 0,
+            false if max == 0 => return TaskProgress::Done,
+            false => demotion_target_bytes(max),
+        };
+        let (budget_us, flushes) = (TASK_SLICE_US, left_us <= TASK_SLICE_US);
+        let (request, start) =
+            (ScanRequest { max, used_bytes, goal_bytes, budget_us, flushes }, self.ticks());
+        let has_more = self.scan_for_demotion(tiering, request);
+        // A scan that has stopped early waits for a shard or a value.
+        match has_more && self.micros(self.ticks().wrapping_sub(start)) >= budget_us {
+            true => TaskProgress::More,
+            false => TaskProgress::Done,
         }
     }
 
@@ -131,35 +145,43 @@ impl Executor {
             && self.server.tiering.as_ref().is_some_and(can_demote)
     }
 
-    fn cron_scan_budget_us(&self) -> u64 {
-        1_000_000 / ticks_per_second(&self.server) * STEADY_PERCENT / 100
+    /// Returns the percentage of this cron tick in which worker 0 looks for the old chunks of time
+    /// series.
+    pub(in crate::dispatch) fn start_aging_tick(&mut self) -> u64 {
+        let Some(tiering) = self.server.tiering.as_ref().filter(|_| self.worker_id == 0) else {
+            return 0;
+        };
+        let (demoter, ended_at) = &mut *tiering.age_demoter.lock();
+        self.submit_batch(tiering, demoter);
+        let interval = Duration::from_millis(self.server.config.ts_tier_interval.get() as u64);
+        let is_due = tiering.tier.age_limits().device_before_ms != 0
+            && ended_at.is_none_or(|at| at.elapsed() >= interval);
+        if is_due { STEADY_PERCENT } else { 0 }
     }
 
-    /// Advances the scan for the old chunks of time series.
-    fn demote_by_age(&mut self, tiering: &Tiering) {
+    pub(in crate::dispatch) fn run_aging_slice(&mut self, left_us: u64) -> TaskProgress {
+        let (server, start) = (self.server.clone(), self.ticks());
+        let Some(tiering) = &server.tiering else { return TaskProgress::Done };
         let (demoter, ended_at) = &mut *tiering.age_demoter.lock();
-        let interval = Duration::from_millis(self.server.config.ts_tier_interval.get() as u64);
-        if tiering.tier.age_limits().device_before_ms == 0
-            || ended_at.is_some_and(|at| at.elapsed() < interval)
-            || !self.enter_batch()
-        {
-            return;
-        }
-        let (start, shard_count) = (self.ticks(), self.store().shards.count());
+        let mut progress = TaskProgress::Done;
         while tiering.pending_bytes.get() < DEMOTING_BYTES_MAX
-            && self.micros(self.ticks().wrapping_sub(start)) < self.cron_scan_budget_us()
             && self.run_scan_step(tiering, demoter, true).is_some()
         {
             if demoter.batch.bytes() >= WriteBatch::BYTES {
                 self.submit_batch(tiering, demoter);
             }
-            if demoter.revolution.finished_shards == shard_count {
+            if demoter.revolution.finished_shards == self.store().shards.count() {
                 (demoter.revolution, *ended_at) = (Revolution::default(), Some(Instant::now()));
+                break;
+            } else if self.micros(self.ticks().wrapping_sub(start)) >= TASK_SLICE_US {
+                progress = TaskProgress::More;
                 break;
             }
         }
-        self.submit_batch(tiering, demoter);
-        self.leave_batch();
+        if progress == TaskProgress::Done || left_us <= TASK_SLICE_US {
+            self.submit_batch(tiering, demoter);
+        }
+        progress
     }
 
     /// Advances the scan. Returns `true` if only its time limit stopped it.

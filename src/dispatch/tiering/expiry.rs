@@ -17,12 +17,12 @@ use crate::server::tiering::Tiering;
 /// A batch waits this long for demotion at most, so that writers cannot stop expiry.
 const WAIT_MS_MAX: u64 = 1000;
 
-/// Starts to read the batch that an expiry cycle has collected, if there is one.
+/// Starts to read the batch that active expiry has collected, if there is one.
 pub(in crate::dispatch) fn expire_cold_keys(executor: &mut Executor, mut batch: ColdExpiries) {
     if batch.keys.is_empty() {
         return;
     }
-    executor.worker.cron.has_cold_expiries = true;
+    executor.worker.cron.expiry.is_reading = true;
     let (worker, has_more) = (executor.worker_id, batch.is_full());
     spawn_on_pool(&executor.server, Pool::Offload, move |server| {
         read_requested(server, &mut batch.fetches);
@@ -33,11 +33,10 @@ pub(in crate::dispatch) fn expire_cold_keys(executor: &mut Executor, mut batch: 
             }
             let progress = delete_some(executor, &mut batch);
             if progress == TaskProgress::Done {
-                executor.worker.cron.has_cold_expiries = false;
+                executor.worker.cron.expiry.is_reading = false;
                 // One batch for each cron tick would not keep up with the writers.
                 if has_more {
-                    executor.leave_batch();
-                    executor.active_expire_cycle();
+                    executor.restart_expiry();
                 }
             }
             progress

@@ -56,9 +56,6 @@ impl EventLoop {
         // There is no wake-up when a pause times out.
         self.retry_all();
         if self.executor.worker_id == 0 {
-            if is_new_second || self.executor.server.config.maxmemory.get() != 0 {
-                self.executor.server.correct_accounting();
-            }
             self.executor.server.sample_rates();
             sample_load_memory(&self.executor.server);
             self.executor.server.stop_hot_keys_if_expired();
@@ -72,13 +69,17 @@ impl EventLoop {
             self.check_shutdown();
         }
         self.executor.scans_cron();
-        self.executor.tracking_cron();
         self.executor.release_caches_if_trimming();
         self.check_capacity(is_new_second);
         self.evict_if_needed();
         self.redirect_blocked_clients();
         self.release_blocked_without_lease();
         self.reject_silent_candidates();
+        if self.executor.worker_id == 0 {
+            // This comes last, because a reading of the memory in use waits for that thread.
+            let server = &self.executor.server;
+            server.memory.monitor.tick(server, is_new_second);
+        }
     }
 
     /// Advances a pending shutdown. A signal waits for suspended transactions; a script that has

@@ -100,6 +100,33 @@ fn keys_expire_in_every_database_and_after_swapdb() {
     wait_for_keys(client, ":0");
 }
 
+/// Regression test: each cron tick deleted all keys that it had time for, without serving clients.
+#[test]
+fn expiry_returns_to_the_event_loop_between_short_slices() {
+    if std::env::var_os("TSUBAME_TEST_SERVER").is_some() {
+        return;
+    }
+    const KEYS: u64 = 20_000;
+    let server = start("1");
+    let client = &mut server.client();
+    let stat = |client: &mut Client, field: &str| -> u64 {
+        info(client, "stats", field).trim().parse().expect("a number")
+    };
+    assert_replies(client, &[("DEBUG SET-ACTIVE-EXPIRE 0", "+OK")]);
+    let script = format!("for i = 1, {KEYS} do redis.call('SET', i, 'v', 'PX', 1) end");
+    client.call(&["EVAL", &script, "0"]);
+    let rounds = |client: &mut Client| {
+        // The iterations of the event loop in which this client was not served.
+        stat(client, "eventloop_cycles") as i64 - stat(client, "total_reads_processed") as i64
+    };
+    let before = rounds(client);
+    assert_replies(client, &[("DEBUG SET-ACTIVE-EXPIRE 1", "+OK")]);
+    wait_for_keys(client, ":0");
+    assert_eq!(stat(client, "expired_keys"), KEYS);
+    let slices = rounds(client) - before;
+    assert!(slices >= KEYS as i64 / 500, "{slices} slices");
+}
+
 #[test]
 fn stale_key_percentage_rises_and_decays() {
     let server = start("1");
@@ -117,6 +144,7 @@ fn stale_key_percentage_rises_and_decays() {
     let started = Instant::now();
     assert_replies(client, &[("DEBUG SLEEP 0.01", "+OK"), ("DEBUG SET-ACTIVE-EXPIRE 1", "+OK")]);
     wait_for_keys(client, ":0");
+    wait_until("a tick has passed", || stale(client, keys).min(stale(client, hashes)) > 0.0);
     // All keys were stale. Each tick adds up to 5%, and a busy machine needs several ticks.
     let max = 5.0 * (2.0 + started.elapsed().as_secs_f64() * 10.0);
     let (peak, peak_hashes) = (stale(client, keys), stale(client, hashes));

@@ -187,6 +187,16 @@ impl Store {
         self.min_expiries[shard].load(Ordering::Relaxed)
     }
 
+    /// Returns the shards in which something may have expired by `now_ms`.
+    pub fn due_shards(&self, now_ms: u64) -> impl Iterator<Item = usize> {
+        (0..self.min_expiries.len()).filter(move |shard| self.min_expiry(*shard) <= now_ms)
+    }
+
+    /// Returns `true` if compaction may have values left to try in a shard. Needs no latch.
+    pub fn has_pending_bytes(&self, shard: usize) -> bool {
+        self.counts[shard].pending_bytes() != 0
+    }
+
     /// Records that something in a latched shard expires at `at`.
     pub(super) fn record_expiry(&self, shard: usize, at: u64) {
         if at < self.min_expiry(shard) {

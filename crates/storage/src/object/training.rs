@@ -201,9 +201,10 @@ impl Dictionaries {
 
     /// Returns an audit of all dictionaries if one is due. The caller must then call
     /// [`Dictionaries::finish_audit`]. `version` must change whenever a value is deleted or changed.
-    pub fn start_audit(self: &Arc<Self>, version: u64) -> Option<Audit> {
+    pub fn start_audit(self: &Arc<Self>, version: impl FnOnce() -> u64) -> Option<Audit> {
         let mut state = self.state.lock();
         state.dictionaries().next()?;
+        let version = version();
         (self.handle(&mut state, Event::AuditOffered { version }) == Some(Action::Audit)).then(
             || {
                 let audited = state.dictionaries().filter(|it| it.successor().is_none());

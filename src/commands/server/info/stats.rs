@@ -40,7 +40,7 @@ pub(super) fn stats(out: &mut InfoWriter<'_>) {
     out.field("expired_fields", total(|s| &s.expired_fields));
     // The name of that field in Redis.
     out.field("expired_subkeys", total(|s| &s.expired_fields));
-    let percent = |ppm: u64| format!("{:.2}", ppm as f64 / 10_000.0 / server.worker_count() as f64);
+    let percent = |ppm: u64| format!("{:.2}", ppm as f64 / 10_000.0);
     out.field("expired_stale_perc", percent(total(|s| &s.stale_keys_ppm)));
     let stale_hashes = percent(total(|s| &s.stale_hashes_ppm));
     out.field("expired_keys_with_volatile_items_stale_perc", stale_hashes);

@@ -8,9 +8,9 @@
 //! eighth more than necessary, so writes rarely touch the shared counter. The sweeps lower it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 
 use crate::key::{Key, KeyId};
+use crate::keyspace::layout::counts::ShardCount;
 use crate::keyspace::layout::db::Db;
 use crate::object::entry::Entry;
 
@@ -27,11 +27,11 @@ pub(crate) struct PendingBytes {
     published: i64,
     /// The sum of the sizes of all changes since the lap started, other than those of the sweep.
     churn: i64,
-    total: Arc<AtomicI64>,
+    total: Arc<ShardCount>,
 }
 
 impl PendingBytes {
-    pub(crate) fn new(total: Arc<AtomicI64>) -> Self {
+    pub(crate) fn new(total: Arc<ShardCount>) -> Self {
         Self { open: None, bytes: 0, published: 0, churn: 0, total }
     }
 
@@ -75,6 +75,12 @@ impl PendingBytes {
         }
     }
 
+    /// Moves the share to the total of another set of databases.
+    pub(crate) fn move_to(&mut self, total: Arc<ShardCount>) {
+        total.add_pending_bytes(self.published);
+        std::mem::replace(&mut self.total, total).add_pending_bytes(-self.published);
+    }
+
     pub(crate) fn clear(&mut self) {
         (self.open, self.bytes) = (None, 0);
         self.publish(0);
@@ -99,7 +105,7 @@ impl PendingBytes {
     #[cold]
     fn publish(&mut self, bytes: i64) {
         if bytes != self.published {
-            self.total.fetch_add(bytes - self.published, Ordering::Relaxed);
+            self.total.add_pending_bytes(bytes - self.published);
             self.published = bytes;
         }
     }
@@ -125,7 +131,7 @@ impl Db {
         self.close_entry(None);
         let entries = self.tables.iter().flat_map(|table| table.iter());
         assert_eq!(self.pending.bytes, entries.map(|it| it.pending_bytes() as i64).sum::<i64>());
-        assert!(self.pending.bytes <= self.pending.total.load(Ordering::Relaxed));
+        assert!(self.pending.bytes <= self.pending.total.pending_bytes());
     }
 
     #[inline(never)]

@@ -228,7 +228,7 @@ fn has_text(entry: &Entry, text: &str) -> bool {
 
 /// Audits the dictionaries with these as the only values, and moves them as a sweep would.
 fn audit_and_move(compaction: &Compaction, entries: &mut [Entry]) {
-    let mut audit = compaction.dictionaries.start_audit(0).expect("the first one is due");
+    let mut audit = compaction.dictionaries.start_audit(|| 0).expect("the first one is due");
     entries.iter().for_each(|entry| _ = audit.observe(entry));
     compaction.dictionaries.finish_audit(Some(audit), 0);
     for entry in entries {

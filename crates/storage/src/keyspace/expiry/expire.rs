@@ -1,5 +1,4 @@
-//! Active expiry: each worker deletes the expired keys of the shards assigned to it, in small
-//! steps.
+//! Active expiry: deletes the expired keys of a shard, in small steps.
 //!
 //! Keys have no index of expiry times. The store keeps a lower bound of the expiry times for each
 //! shard, and each table keeps one for each segment (a group of buckets). A sweep skips the shards
@@ -14,6 +13,7 @@ use crate::keyspace::layout::db::TableId;
 use crate::keyspace::layout::shard_data::ShardData;
 use crate::keyspace::tiering::cold_expiries::ColdExpiries;
 use crate::keyspace::view::Keyspace;
+use crate::object::entry::Entry;
 
 /// How a lookup treats an expired key or hash field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +38,8 @@ impl ExpiryPolicy {
 
 /// Number of entries that one step examines.
 const STEP_ENTRIES: usize = 400;
+/// The most keys that it deletes. A step examines whole segments, in which all keys can be due.
+const STEP_KEYS_MAX: usize = 128;
 
 /// The longest time for which a finished sweep of keys waits for that of fields.
 const KEYS_WAIT_MS: u64 = 500;
@@ -67,8 +69,6 @@ pub struct SweepResult {
     pub finished: bool,
     /// Number of keys deleted, and of hashes that lost fields.
     pub expired: VolatileCounts,
-    /// The counts that remain in the shard. Set only if `finished` is `true`.
-    pub remaining: VolatileCounts,
 }
 
 /// Numbers of keys with an expiry time, and of hashes with expiring fields.
@@ -76,13 +76,6 @@ pub struct SweepResult {
 pub struct VolatileCounts {
     pub keys: usize,
     pub hashes: usize,
-}
-
-impl std::ops::AddAssign for VolatileCounts {
-    fn add_assign(&mut self, other: Self) {
-        self.keys += other.keys;
-        self.hashes += other.hashes;
-    }
 }
 
 impl Keyspace<'_> {
@@ -97,20 +90,11 @@ impl Keyspace<'_> {
         };
         self.shard_mut(shard).expire_cursor.keys_ended_ms =
             if ended && hashes > 0 { ended_ms } else { 0 };
-        let mut result = SweepResult {
-            finished: ended && hashes == 0,
-            expired: VolatileCounts { keys, hashes },
-            remaining: VolatileCounts::default(),
-        };
-        if result.finished {
-            let data = self.shard(shard);
-            self.store.set_min_expiry(shard, data.min_expiry().unwrap_or(u64::MAX));
-            for db in data.dbs().values() {
-                result.remaining +=
-                    VolatileCounts { keys: db.expires(), hashes: db.volatile_hashes() };
-            }
+        let finished = ended && hashes == 0;
+        if finished {
+            self.store.set_min_expiry(shard, self.shard(shard).min_expiry().unwrap_or(u64::MAX));
         }
-        result
+        SweepResult { finished, expired: VolatileCounts { keys, hashes } }
     }
 
     /// Deletes some expired keys. Returns whether the pass is complete, and the number of keys
@@ -123,11 +107,19 @@ impl Keyspace<'_> {
             data.expire_cursor.keys = KeyCursor::default();
             return (true, 0);
         };
+        // A change feed limits the step itself, and can put back the same keys again and again.
+        let mut room = if store.config.change_feed.is_set() { usize::MAX } else { STEP_KEYS_MAX };
         let mut removed = Vec::new();
         let position = match is_importing(table) {
             true => 0,
             false => {
-                let (stays, remove) = (delayed_entries(store, db), |entry| removed.push(entry));
+                let (mut is_delayed, remove) =
+                    (delayed_entries(store, db), |entry| removed.push(entry));
+                let stays = |entry: &Entry| {
+                    let stays = room == 0 || is_delayed(entry);
+                    room -= usize::from(!stays);
+                    stays
+                };
                 data.db_mut(db).sweep_expired(table, now_ms, position, STEP_ENTRIES, stays, remove)
             }
         };
@@ -162,6 +154,9 @@ impl Keyspace<'_> {
             self.effects.log.end_transaction();
             self.free_entry(entry, lazy, "expire-del");
         }
+        if room == 0 && count > 0 {
+            self.shard_mut(shard).expire_cursor.keys = start;
+        }
         (false, count)
     }
 }
@@ -178,4 +173,31 @@ fn next_due_table(data: &ShardData, now_ms: u64) -> Option<KeyCursor> {
         let position = if (db, table) == (from.db, from.table) { from.position } else { 0 };
         Some(KeyCursor { db, table, position })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use tsubame_types::hash::Ttl;
+
+    use super::*;
+    use crate::keyspace::tests::with_crowded_shard;
+
+    #[test]
+    fn keys_that_expire_together_are_deleted_in_small_steps_of_one_pass() {
+        with_crowded_shard(|ks, shard| {
+            let at = ks.now_ms + 1;
+            for n in 0..3000 {
+                ks.set_string(&Key::new(format!("{{tag}}:{n}").as_bytes()), b"v", Ttl::At(at));
+            }
+            assert_eq!(ks.store.due_shards(at - 1).count(), 0);
+            assert_eq!(Vec::from_iter(ks.store.due_shards(at)), [shard]);
+            ks.now_ms = at + KEYS_WAIT_MS;
+            let step = || Some(ks.active_expire_step(shard, &mut ColdExpiries::default()));
+            let steps = std::iter::from_fn(step).take_while(|step| !step.finished);
+            let counts = Vec::from_iter(steps.map(|step| step.expired.keys));
+            assert_eq!(counts.iter().max(), Some(&STEP_KEYS_MAX));
+            assert_eq!(counts.iter().sum::<usize>(), 3000);
+            assert_eq!(ks.store.due_shards(ks.now_ms).count(), 0);
+        });
+    }
 }

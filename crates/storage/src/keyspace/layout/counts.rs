@@ -20,8 +20,9 @@ type Count = [u64; 2];
 #[repr(align(64))]
 pub(crate) struct ShardCount {
     keys: [AtomicU64; 2],
-    /// The pending bytes of the whole store, for the databases that are created in this shard.
-    pub(crate) pending_total: Arc<AtomicI64>,
+    /// The pending bytes that these databases have published, and those of the whole store.
+    pending: AtomicI64,
+    pending_total: Arc<AtomicI64>,
     /// Says whether they count their memory. `None` in a scratch store.
     config: Option<Arc<Config>>,
     /// The totals that include these keys, if any, and the number of the shard.
@@ -34,7 +35,13 @@ impl ShardCount {
         config: Option<Arc<Config>>,
         totals: Option<(Arc<KeyTotals>, usize)>,
     ) -> Arc<Self> {
-        Arc::new(Self { keys: Default::default(), pending_total, config, totals })
+        Arc::new(Self {
+            keys: Default::default(),
+            pending: 0.into(),
+            pending_total,
+            config,
+            totals,
+        })
     }
 
     /// Returns separate counts for the same shard, which no total includes.
@@ -44,6 +51,16 @@ impl ShardCount {
 
     pub(crate) fn get(&self, volatile: bool) -> u64 {
         self.keys[usize::from(volatile)].load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn pending_bytes(&self) -> i64 {
+        self.pending.load(Ordering::Relaxed)
+    }
+
+    /// A database that has left its shard can call this without the latch.
+    pub(crate) fn add_pending_bytes(&self, delta: i64) {
+        self.pending.fetch_add(delta, Ordering::Relaxed);
+        self.pending_total.fetch_add(delta, Ordering::Relaxed);
     }
 
     #[inline]

@@ -171,7 +171,10 @@ impl Databases {
         mem::swap(&mut self.count, &mut other.count);
         for dbs in [self, other] {
             let count = dbs.count.clone();
-            dbs.for_each_mut(|number, db| db.counts.move_to(count.clone(), number));
+            dbs.for_each_mut(|number, db| {
+                db.counts.move_to(count.clone(), number);
+                db.pending.move_to(count.clone());
+            });
         }
     }
 }

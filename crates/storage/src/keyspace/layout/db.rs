@@ -97,7 +97,7 @@ impl Db {
             tables: Box::default(),
             keys: 0,
             expiry_stats: ExpiryStats::default(),
-            pending: PendingBytes::new(shard.pending_total.clone()),
+            pending: PendingBytes::new(shard.clone()),
             memory: None,
             lap: Lap::default(),
             counts: KeyCounts::new(shard, number),

@@ -225,6 +225,11 @@ impl Db {
         self.counts.set_memory([bytes, pending], tolerance as u64);
     }
 
+    /// Returns `true` if the background scan has work left in this database.
+    pub fn has_uncounted_changes(&self) -> bool {
+        self.memory.as_ref().is_some_and(|it| it.lap != (0, 0) || !it.stale.is_empty())
+    }
+
     fn charge_of(&self, key: KeyId) -> Option<i64> {
         Some(self.memory.as_ref()?.charge(key.hash, &*self.find_hash(key.slot, key.hash)?))
     }
