@@ -2,9 +2,11 @@
 //! global barrier.
 
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use smallvec::SmallVec;
 use tsubame_base::shard::{SLOTS, ShardSet};
+use tsubame_base::sys::monotonic_ms;
 use tsubame_types::table::Table;
 
 use crate::extension::LogExtension;
@@ -80,7 +82,7 @@ impl Keyspace<'_> {
         self.invalidate_slot(slot);
         self.record_documents_of_slot(slot);
         for db in self.shard(shard).dbs().numbers_where(|db| db.slot_len(slot) > 0) {
-            tracing::info!("Deleting keys in dirty slot {slot} of database {db}");
+            log_slot_drop(slot, db);
             let is_logged = self.is_logged();
             let data = self.shard_mut(shard);
             let (shard_db, watchers) = data.db_and_watchers(db);
@@ -276,5 +278,20 @@ pub(crate) fn presence(db: &Db, key: &Key<'_>, now_ms: u64) -> Presence {
         None => Presence::Absent,
         Some(Some(at)) if at <= now_ms => Presence::Expired,
         Some(_) => Presence::Live,
+    }
+}
+
+/// A migration drops thousands of slots, so only one in each interval is logged by default.
+fn log_slot_drop(slot: u16, db: u16) {
+    const INTERVAL_MS: u64 = 60_000;
+    static NEXT_NOTICE_MS: AtomicU64 = AtomicU64::new(0);
+    let now_ms = monotonic_ms();
+    let advance = |next_ms| (now_ms >= next_ms).then_some(now_ms + INTERVAL_MS);
+    if NEXT_NOTICE_MS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance).is_ok() {
+        tracing::info!(
+            "Deleting keys in dirty slot {slot} of database {db}. This is logged once a minute"
+        );
+    } else {
+        tracing::debug!("Deleting keys in dirty slot {slot} of database {db}");
     }
 }
