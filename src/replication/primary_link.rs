@@ -292,7 +292,7 @@ impl PrimaryLink {
     }
 
     /// Stays disconnected until a `REPLICAOF` command. A retry could not replace that, because an
-    /// emptied primary looks intact after its next restart.
+    /// emptied primary of an earlier version looks intact after its next restart.
     async fn wait_until_accepted(&mut self, loss: DataLoss) {
         data_guard::record_refusal(&self.server, self.generation, loss);
         tracing::error!(
@@ -323,15 +323,11 @@ impl PrimaryLink {
         primary_settings::check(&self.server, &mut connection, is_tsubame).await?;
         primary_users::copy_if_replacing(&self.server, (host, port)).await;
         let origin = match is_tsubame && self.server.cluster().is_none() {
-            true => data_guard::ask_origin(&mut connection).await?,
+            true => data_guard::ask_origin(&self.server, &mut connection).await?,
             false => Origin::default(),
         };
-        match &self.origin {
-            _ if self.accepts_loss => {}
-            Some(last) => data_guard::check_origin(&self.server, last, &origin)?,
-            None => {
-                data_guard::check_directive(&self.server, self.generation, &mut connection).await?
-            }
+        if self.origin.is_none() && !self.accepts_loss {
+            data_guard::check_directive(&self.server, self.generation, &mut connection).await?;
         }
         let db = match self.send_psync(&mut connection).await? {
             PsyncReply::Continue(id) => {
@@ -350,14 +346,20 @@ impl PrimaryLink {
                 return Err(LinkError::PrimaryLostData);
             }
             PsyncReply::FullResync { id, offset } => {
+                let stored = || data_guard::stored_origin(&self.server, self.generation);
+                if let Some(last) =
+                    self.origin.clone().or_else(stored).filter(|_| !self.accepts_loss)
+                {
+                    data_guard::check_origin(&self.server, &last, &origin)?;
+                }
                 // After a forced failover, the new primary may lack some of this server's writes.
                 complete_failover(&self.server);
                 tracing::info!("Full resync from primary: {id}:{offset}");
                 self.full_sync(&mut connection, id, offset).await?
             }
         };
+        data_guard::record_sync(&self.server, (host, port), &origin);
         (self.origin, self.accepts_loss) = (Some(origin), false);
-        data_guard::record_sync(&self.server);
         self.apply(connection, db, is_tsubame).await
     }
 
