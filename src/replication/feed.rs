@@ -25,6 +25,7 @@ use super::direct_acks::DirectAcks;
 use super::direct_feed::{DirectFeed, FeedClosed, FeedRegistration};
 use super::snapshots::{SnapshotKind, SnapshotScheduler, StartedSnapshot};
 use super::transfer::{TransferError, TransferReader};
+use super::type_check::TypeCheck;
 use crate::dispatch::under_barrier;
 use crate::persistence::save::rdb_encoder;
 use crate::persistence::{Persistence, aof_lag_bytes};
@@ -507,6 +508,7 @@ impl ReplicaFeed {
         mut data: TransferReader,
         log: Option<&Reader>,
     ) -> io::Result<()> {
+        let mut types = TypeCheck::new(&self.server, &self.replica, &self.handshake);
         loop {
             if log.is_some_and(Reader::is_cut_off) {
                 return Err(io::Error::other("the log after its snapshot is no longer retained"));
@@ -514,6 +516,10 @@ impl ReplicaFeed {
             let parts = data.read().await.map_err(|error| self.transfer_failed(error))?;
             if parts.is_empty() {
                 return Ok(());
+            }
+            if let Err(error) = types.check(data.snapshot()).await {
+                *self.full_sync.lock() = FullSyncState::Failed;
+                return Err(io::Error::other(error));
             }
             for part in parts {
                 self.send(write_half, &part).await?;

@@ -32,6 +32,7 @@ mod service;
 mod slow_replicas;
 mod snapshots;
 mod transfer;
+mod type_check;
 
 pub use data_guard::DataGuard;
 pub use direct_acks::{DirectAcks, FIRST_ACK_TOKEN};

@@ -17,6 +17,7 @@ use tsubame_storage::rdb::{Encoder, Format, Unsupported};
 
 use super::backoff::SyncFailures;
 use super::transfer::{Transfer, TransferReader};
+use super::type_check::SHORT_BACKLENS;
 use crate::dispatch::{Executor, under_barrier};
 use crate::persistence::snapshot::{self, Header, SnapshotError, SnapshotOptions};
 use crate::replication::role::start_backlog;
@@ -184,6 +185,9 @@ impl SnapshotScheduler {
             false => (choose_format(server, kind.formats)?, kind.formats.values),
         };
         let transfer = Transfer::new(server.clone(), kind.is_diskless);
+        if format == Format::Redis14 {
+            transfer.handle.note_optional_type(SHORT_BACKLENS);
+        }
         self.transfers.lock().push(Arc::downgrade(&transfer));
         let (this, key, started) = (self.clone(), key.clone(), transfer.clone());
         let options = SnapshotOptions {

@@ -199,6 +199,10 @@ pub(crate) struct TransferReader {
 }
 
 impl TransferReader {
+    pub(super) fn snapshot(&self) -> &SnapshotHandle {
+        &self.transfer.handle
+    }
+
     /// Waits until the snapshot is complete and returns its length.
     pub(super) async fn total_len(&mut self) -> Result<u64, TransferError> {
         let state = self.state.wait_for(|state| *state != TransferState::Writing).await;

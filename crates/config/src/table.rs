@@ -722,6 +722,10 @@ directives! {
     repl_backlog_size: Int<u64> = memory("repl-backlog-size", 10 * MB, 1, i64::MAX),
     /// Seconds without replicas after which the backlog is freed. 0 keeps it forever.
     repl_backlog_ttl: Int<Seconds> = int("repl-backlog-ttl", 3600, 0, i64::MAX),
+    // Specific to Tsubame.
+    /// Ends the full sync of a Redis or Valkey replica that lacks a type in the snapshot, before
+    /// that replica deletes its data.
+    repl_check_replica_types: Bool = yes_no("repl-check-replica-types", true),
     // From Valkey 9.2.
     /// Compresses the replication stream.
     repl_compression: Enum<ReplCompression> =

@@ -97,6 +97,9 @@ impl SharedState {
             let mut newest = self.required_format.lock();
             *newest = newest.max(Some(required));
         }
+        if let Some(name) = encoder.optional_type(value) {
+            self.handle.note_optional_type(name);
+        }
         if !encoder.format.represents(value) {
             self.has_omitted_data.store(true, Ordering::Relaxed);
         }

@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use parking_lot::MutexGuard;
+use parking_lot::{MutexGuard, RwLock};
 use tsubame_base::sys::unix_ms;
 use tsubame_cluster::nodes_conf::push_slots;
 use tsubame_storage::extension::RdbExtension;
@@ -94,6 +94,7 @@ pub struct SnapshotHandle {
     keys: AtomicUsize,
     keys_total: AtomicUsize,
     spilled_bytes: AtomicUsize,
+    optional_types: RwLock<Vec<&'static str>>,
 }
 
 impl SnapshotHandle {
@@ -109,6 +110,22 @@ impl SnapshotHandle {
     /// Returns the number of queued bytes that are in spill files.
     pub fn spilled_bytes(&self) -> usize {
         self.spilled_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Records an [optional type](Encoder::optional_type), before its value is written.
+    pub fn note_optional_type(&self, name: &'static str) {
+        if self.optional_types.read().contains(&name) {
+            return;
+        }
+        let mut types = self.optional_types.write();
+        if !types.contains(&name) {
+            types.push(name);
+        }
+    }
+
+    /// Returns the optional type that the snapshot has met after `index` others.
+    pub fn optional_type(&self, index: usize) -> Option<&'static str> {
+        self.optional_types.read().get(index).copied()
     }
 
     /// Returns the number of keys written and the total number of keys.

@@ -357,6 +357,40 @@ fn valkey_gets_a_stream_without_its_producers_only_as_a_replica() {
     wait_until("the loss is logged", || server.log().contains("omits the IDMP state"));
 }
 
+/// Checks that `peer` keeps its key if the primary has run `script`, which creates the type `name`.
+fn check_missing_type(peer: PathBuf, peer_password: &str, script: &str, name: &str) {
+    let server = start_with(true, &[COMMON, script]);
+    let peer = Server::start_binary(&peer, PEER_OPTIONS);
+    let client = &mut peer.client();
+    assert_eq!(client.call(&["CONFIG", "SET", "requirepass", peer_password]).to_string(), "+OK");
+    call(client, &format!("AUTH {peer_password}"));
+    run(client, &["SET own 1", &format!("REPLICAOF 127.0.0.1 {}", server.port)]);
+    let cause = format!("the snapshot has the type '{name}'");
+    wait_until("the transfer ends", || server.log().contains(&cause));
+    assert_eq!(keys(client), ["own"]);
+
+    run(&mut server.client(), &["FLUSHALL; SET new 1"]);
+    wait_until("the link is up", || info(client, "replication", "master_link_status") == "up");
+    assert_eq!(keys(client), ["new"]);
+}
+
+#[test]
+#[ignore = "needs redis-server-8.8 and valkey-server"]
+fn replica_that_lacks_a_type_keeps_its_data() {
+    check_missing_type(redis(), "secret", "JSON.SET doc $ 1", "ReJSON-RL");
+    check_missing_type(valkey(), "", ARRAY, "array");
+    check_missing_type(valkey(), "secret", "TS.ADD series 1 1", "TSDB-TYPE");
+}
+
+#[test]
+#[ignore = "needs valkey-server"]
+fn check_of_types_can_be_turned_off() {
+    let server = start_with(true, &[ARRAY, "CONFIG SET repl-check-replica-types no"]);
+    let peer = Server::start_binary(&valkey(), PEER_OPTIONS);
+    run(&mut peer.client(), &[&format!("REPLICAOF 127.0.0.1 {}", server.port)]);
+    wait_until("the replica loads the snapshot", || peer.log().contains("Loading DB in memory"));
+}
+
 /// Restores all keys of `source`.
 fn restore_all(server: &Server, source: &Server) {
     let (client, source) = (&mut server.client(), &mut source.client());

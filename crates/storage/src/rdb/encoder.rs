@@ -41,6 +41,10 @@ pub struct Encoder {
 }
 
 impl Encoder {
+    /// The [optional types](Self::optional_type) of streams.
+    pub const IDMP_STREAM: &str = "stream with IDMP state";
+    pub const XNACK_STREAM: &str = "stream with released entries";
+
     /// Writes the magic string and version.
     pub fn header(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.format.magic());
@@ -137,6 +141,21 @@ impl Encoder {
             Some(RdbType::HashTtls) => Format::Redis12,
             Some(RdbType::Module) => Format::Redis10,
             _ => Format::Redis11.min(self.format),
+        }
+    }
+
+    /// Returns the name of the type with which this encoder writes `value`, if a reader of the
+    /// declared version may lack it. That of an extension type is the one that `TYPE` reports.
+    #[inline]
+    pub fn optional_type(&self, value: ValueRef<'_>) -> Option<&'static str> {
+        match value {
+            ValueRef::Obj(Obj::Extension(value)) => Some(value.descriptor().name),
+            ValueRef::Obj(Obj::Stream(stream)) => match self.stream_type(stream) {
+                RdbType::Stream4 => Some(Self::IDMP_STREAM),
+                RdbType::Stream5 => Some(Self::XNACK_STREAM),
+                _ => None,
+            },
+            _ => None,
         }
     }
 
