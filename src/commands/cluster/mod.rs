@@ -31,9 +31,8 @@ use tsubame_storage::keyspace::Keyspace;
 
 /// Returns the text of CLUSTER INFO.
 pub(in crate::commands) fn info_text(server: &Server, cluster: &ClusterHandle) -> String {
-    let (mut text, protection) =
-        cluster.with(|cluster, _| (describe::info(cluster), bus_auth::protection(server, cluster)));
-    text.extend(protection.map(|it| format!("cluster_bus_protection:{it}\r\n")));
+    let text =
+        cluster.with(|cluster, _| describe::info(cluster) + &bus_auth::info(server, cluster));
     text + &consensus_info_text(server)
 }
 

@@ -59,8 +59,22 @@ pub(in crate::node) fn watch_policy(server: &Arc<Server>) -> io::Result<PolicyWa
     Ok(MemberAuth::of(server).policy.subscribe())
 }
 
-/// Returns what keeps strangers off the bus, for `CLUSTER INFO`. Returns `None` if a client could
-/// add a node without a login anyway.
+/// Returns the fields of `CLUSTER INFO` about the bus. A node without a password has none.
+pub fn info(server: &Server, cluster: &Cluster) -> String {
+    let Some(protection) = protection(server, cluster) else { return String::new() };
+    let mut text = format!("cluster_bus_protection:{protection}\r\n");
+    let is_tls = cluster.settings().tls_cluster;
+    let refused = cluster.refused_nodes();
+    let refused = refused.map(|it| format!("{}:{}@{}", it.ip, it.data_port(is_tls), it.bus_port));
+    let refused = Vec::from_iter(refused).join(",");
+    if !refused.is_empty() {
+        text += &format!("cluster_bus_refused_nodes:{refused}\r\n");
+    }
+    text
+}
+
+/// Returns what keeps strangers off the bus. Returns `None` if a client could add a node without a
+/// login anyway.
 pub fn protection(server: &Server, cluster: &Cluster) -> Option<&'static str> {
     let policy = MemberAuth::of(server).current();
     let needs_password = policy.admission().needs_password;

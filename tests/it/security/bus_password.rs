@@ -1,8 +1,8 @@
 //! A password protects the cluster bus, and lets the members call each other.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::path::PathBuf;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tsubame_cluster::bus::{AuthPolicy, PasswordKey};
@@ -143,6 +143,7 @@ fn node_without_the_password_learns_nothing_and_takes_no_slots() {
         ok(&stranger, "CLUSTER SET-CONFIG-EPOCH 10");
         ok(&stranger, "CLUSTER ADDSLOTSRANGE 1 16383");
         assert_refused(&stranger, &members[0]);
+        wait_until("its own log has the cause", || stranger.log().contains("the same password"));
         assert!(text(&stranger, "CLUSTER INFO").contains("cluster_stats_messages_received:0"));
         assert_eq!(text(&members[0], "GET b"), "kept");
         wait_for_protection(&members, "password");
@@ -166,6 +167,65 @@ fn member_can_introduce_a_node_without_the_password() {
     meet(&member, &guest);
     wait_until("the node joins", || knows(&member, &guest) && knows(&guest, &member));
     assert!(status(&member).contains("the cluster bus is unprotected"));
+}
+
+#[test]
+fn tool_refuses_a_node_without_a_password() {
+    let ([member], open) = (form(PASSWORD), start(""));
+    let (new, seed) = (start(PASSWORD), address(&member));
+    for (line, other) in [
+        (format!("add-node {seed} {}", address(&open)), &member),
+        (format!("create --replicas 0 {} {}", address(&open), address(&new)), &new),
+    ] {
+        let (is_ok, output) = run(Server::binary(), &format!("cluster {line}"));
+        let cause = format!("{} has no password, but {} has one", address(&open), address(other));
+        assert!(!is_ok && output.contains(&cause), "{output}");
+        assert!(!knows(other, &open));
+    }
+}
+
+#[test]
+fn status_names_a_member_without_a_password_or_with_another_one() {
+    let [first, second] = &form(PASSWORD);
+    wait_for(first, "CLUSTER INFO", "cluster_bus_protection:password");
+    ok(second, "ACL SETUSER default nopass");
+    let open = format!("Problem: {} has no password, but", address(second));
+    wait_until("the password is missed", || status(first).contains(&open));
+    let output = status(first);
+    assert!(output.contains("the cluster bus is unprotected"), "{output}");
+
+    ok(second, "ACL SETUSER default >other");
+    let output = status(first);
+    let cause = format!("{} is running, but does not accept the password.\n", address(second));
+    assert!(output.contains(&cause) && output.contains("(no login)"), "{output}");
+    assert!(!output.contains("unreachable") && !output.contains("WRONGPASS"), "{output}");
+    ok(second, "ACL SETUSER default resetpass >secret");
+    assert!(!status(first).contains("password"));
+}
+
+#[test]
+fn status_reports_a_replica_that_waits_for_its_snapshot() {
+    let ([primary], replica) = (form(PASSWORD), start(PASSWORD));
+    ok(&primary, "CONFIG SET repl-diskless-sync-delay 600");
+    meet(&primary, &replica);
+    wait_for(&replica, &format!("CLUSTER REPLICATE {}", text(&primary, "CLUSTER MYID")), "+OK");
+    wait_for(&primary, "INFO replication", "state=wait_bgsave");
+    let output = status(&primary);
+    let cause = format!("{} is waiting for the data of its primary", address(&replica));
+    assert!(output.contains(&cause) && !output.contains("is not replicating"), "{output}");
+}
+
+#[test]
+fn moving_many_slots_logs_one_deletion() {
+    let (nodes, new) = (form::<1>(PASSWORD), start(PASSWORD));
+    (0..100).for_each(|key| ok(&nodes[0], &format!("SET {key} value")));
+    tool(&format!("add-node {} {}", address(&nodes[0]), address(&new)));
+    let count = |node| text(node, "DBSIZE")[1..].parse::<u32>().expect("a number");
+    wait_until("the keys are deleted", || count(&nodes[0]) + count(&new) == 100);
+    assert!(count(&new) > 20);
+    let lines = || whole_log(&nodes[0]).matches("This is logged once a minute").count();
+    wait_until("the deletion is logged", || lines() > 0);
+    assert_eq!(whole_log(&nodes[0]).matches("Deleting keys in dirty slot").count(), 1);
 }
 
 #[test]
@@ -369,8 +429,15 @@ fn redis_cli_adds_any_node_that_has_the_password() {
             run(program("redis-cli"), &format!("--cluster check {}", address(&nodes[0]))).0
         });
         redis_cli(&format!("add-node {} {}", address(&new), address(&nodes[0])));
+        if level == "partial" {
+            let remedy = format!("CLUSTER MEET 127.0.0.1 {} {}", new.port, new.port + 10_000);
+            wait_until("the log has the remedy", || whole_log(&nodes[0]).contains(&remedy));
+            assert!(status(&nodes[1]).contains(&format!("`{remedy}` to {}", address(&nodes[0]))));
+            ok(&nodes[0], &remedy);
+        }
         wait_until("all know the node", || nodes.iter().all(|node| knows(node, &new)));
         wait_for_protection(&nodes, level);
+        assert!(!text(&nodes[0], "CLUSTER INFO").contains("cluster_bus_refused_nodes"));
         let id = text(&new, "CLUSTER MYID");
         redis_cli(&format!("del-node {} {id}", address(&nodes[0])));
     }
@@ -379,12 +446,15 @@ fn redis_cli_adds_any_node_that_has_the_password() {
 
 #[test]
 #[ignore = "needs redis-server-8.8"]
-fn redis_without_the_password_is_refused() {
-    for extra in ["", "--requirepass other", "--cluster-announce-port PORT"] {
-        let (member, bystander) = (start(PASSWORD), start(PASSWORD));
-        let stranger = start_redis(&extra.replace("PORT", &bystander.port.to_string()));
-        assert_refused(&stranger, &member);
-    }
+fn no_password_is_sent_to_a_node_that_wants_to_join() {
+    let (member, client_port) =
+        (start(WITH_PRIMARYAUTH), TcpListener::bind("127.0.0.1:0").unwrap());
+    let port = client_port.local_addr().unwrap().port();
+    let stranger = start_redis(&format!("--cluster-announce-port {port}"));
+    assert_refused(&stranger, &member);
+    assert!(status(&member).contains(&format!("has refused the node at 127.0.0.1:{port},")));
+    client_port.set_nonblocking(true).unwrap();
+    assert_eq!(client_port.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
 }
 
 #[test]
@@ -415,8 +485,22 @@ fn cluster_migrates_from_redis_and_is_then_protected() {
 #[ignore = "needs valkey-server"]
 fn rolling_upgrade_keeps_the_cluster_together_and_then_protects_it() {
     let previous = std::env::var_os("TSUBAME_PREVIOUS_SERVER").map_or_else(valkey, PathBuf::from);
-    let options = options(WITH_PRIMARYAUTH);
-    let mut nodes = [(); 6].map(|()| Server::start_binary(&previous, &options));
+    check_rolling_upgrade(&previous, "");
+}
+
+#[test]
+#[ignore = "needs TSUBAME_PREVIOUS_SERVER"]
+fn rolling_upgrade_keeps_strong_consistency() {
+    let Some(previous) = std::env::var_os("TSUBAME_PREVIOUS_SERVER") else { return };
+    let nodes =
+        check_rolling_upgrade(previous.as_ref(), "--cluster-consistency strong --appendonly yes");
+    nodes.iter().for_each(|node| wait_for(node, "CLUSTER INFO", "cluster_consistency:strong"));
+}
+
+fn check_rolling_upgrade(previous: &Path, extra: &str) -> [Server; 6] {
+    let extra = format!("{WITH_PRIMARYAUTH} {extra}");
+    let options = options(&extra);
+    let mut nodes = [(); 6].map(|()| Server::start_binary(previous, &options));
     tool(&format!("create {}", addresses(&nodes)));
     ok(&nodes[0], "SET b kept");
     for at in [3, 4, 5, 0, 1, 2] {
@@ -431,8 +515,10 @@ fn rolling_upgrade_keeps_the_cluster_together_and_then_protects_it() {
         }
     }
     wait_for_protection(&nodes, "password");
-    assert_eq!(text(&nodes[3], "GET b"), "kept");
+    wait_for(&nodes[3], "GET b", "kept");
+    wait_for(&nodes[3], "SET b changed", "+OK");
     assert_refused(&start(""), &nodes[0]);
+    nodes
 }
 
 fn promote(replica: &Server) {

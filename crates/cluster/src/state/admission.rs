@@ -3,16 +3,21 @@
 //! The bus reports what each message has proved. This module does not know the keys. The rules are
 //! in `docs/internals/bus-authentication.md`.
 
-use std::net::IpAddr;
-
-use super::{Cluster, Output};
+use super::Cluster;
 use crate::NodeId;
 use crate::message::{Header, HeartbeatKind, Message, MessageFlags, MessageType, NodeFlags};
 use crate::node::{Address, LinkId, Node, NodeKey};
-use crate::settings::{ClusterSettings, Millis};
+use crate::settings::Millis;
 
 /// A refused node keeps reconnecting, so refusals are logged only this often.
 const WARNING_INTERVAL: Millis = 10_000;
+
+/// How many refused nodes are reported, and for how long after their last attempt.
+const REFUSED_NODES_MAX: usize = 8;
+const REFUSED_NODE_TTL: Millis = 600_000;
+
+/// Nodes that meet each other at the same time close duplicate links for less than this.
+const MEET_GRACE_PERIOD: Millis = 500;
 
 /// What this node demands of its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -46,11 +51,12 @@ pub enum Handshake {
 }
 
 /// An unknown node that has sent MEET, and cannot prove a password on the bus.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applicant {
-    pub id: NodeId,
+#[derive(Debug, Clone)]
+pub(super) struct RefusedNode {
+    id: NodeId,
     /// The source of its connection, with the ports that it has announced.
-    pub address: Address,
+    address: Address,
+    refused_at: Millis,
 }
 
 impl Cluster {
@@ -114,6 +120,15 @@ impl Cluster {
         self.nodes.values().any(|node| !node.has_flag(excluded))
     }
 
+    /// Iterates over the nodes that have recently tried to join, and need a member to introduce them.
+    pub fn refused_nodes(&self) -> impl Iterator<Item = &Address> {
+        let is_waiting = |node: &&RefusedNode| {
+            self.now.saturating_sub(node.refused_at) < REFUSED_NODE_TTL
+                && self.find_peer(&node.id).is_none()
+        };
+        self.refused_nodes.iter().filter(is_waiting).map(|node| &node.address)
+    }
+
     /// Returns `true` if no member needs the retired keys of this node. Pings those that may.
     pub fn confirm_keys(&mut self, now: Millis, generation: u64) -> bool {
         self.now = now;
@@ -135,6 +150,7 @@ impl Cluster {
             return true;
         }
         let id = message.header.as_ref().map(|header| header.sender).or(state.sender_id);
+        let peer_ip = state.peer_ip.clone();
         let problem = match id.and_then(|id| self.find_peer(&id)).map(|key| self.node(key)) {
             Some(node) if state.proof == Proof::None && self.must_prove(node) => Some(format!(
                 "it claims to be node {node}, but has not proved the password. If that node was \
@@ -144,21 +160,11 @@ impl Cluster {
             None if !state.inbound => return true,
             // Any other message can come from a new member that gossip has yet to introduce.
             None if message.body.kind() != Some(MessageType::Meet) => None,
-            None => match message.header.as_ref().and_then(|it| self.to_applicant(link, it)) {
-                Some(applicant) => {
-                    self.outputs.push(Output::CheckApplicant(applicant));
-                    None
-                }
-                None => Some(
-                    "it has not proved the password. To add it anyway, send CLUSTER MEET with its \
-                     address to this node"
-                        .to_owned(),
-                ),
-            },
+            None => message.header.as_ref().map(|header| self.refuse_meet(&peer_ip, header)),
         };
         if let Some(problem) = problem.filter(|_| self.now >= self.pacing.next_refusal_warning) {
             self.pacing.next_refusal_warning = self.now + WARNING_INTERVAL;
-            tracing::warn!("Refusing a node at {}: {problem}", state.peer_ip);
+            tracing::warn!("Refusing a node at {peer_ip}: {problem}");
         }
         self.close_link(link);
         false
@@ -182,6 +188,25 @@ impl Cluster {
         }
     }
 
+    /// Explains why the node `key` may have closed a link without an answer, if this one is meeting it.
+    pub(super) fn warn_about_unanswered_meet(&mut self, key: NodeKey) {
+        let node = self.node(key);
+        if !node.has_flag(NodeFlags::HANDSHAKE)
+            || !node.has_flag(NodeFlags::MEET)
+            || self.now.saturating_sub(node.created) < MEET_GRACE_PERIOD
+            || self.now < self.pacing.next_unanswered_meet_warning
+        {
+            return;
+        }
+        tracing::warn!(
+            "No answer to CLUSTER MEET: {}:{} has closed the connection. Check that both nodes have \
+             the same password, cluster-bus-secret and tls-cluster. Its log has the reason",
+            node.address.ip,
+            node.address.bus_port
+        );
+        self.pacing.next_unanswered_meet_warning = self.now + WARNING_INTERVAL;
+    }
+
     fn reopen_if_unauthenticated(&mut self, key: NodeKey) {
         let Some(link) = self.node(key).link else { return };
         if self.links.get(&link).is_some_and(|it| it.connected && it.proof == Proof::None) {
@@ -196,25 +221,22 @@ impl Cluster {
         self.find(id).filter(|key| !self.node(*key).has_flag(excluded))
     }
 
-    /// Returns the sender of a MEET if it may be checked with `AUTH`. That reveals the password, so
-    /// its host must be this one, or that of a member.
-    fn to_applicant(&self, link: LinkId, header: &Header) -> Option<Applicant> {
-        let link = self.links.get(&link)?;
-        let ClusterSettings { tls_cluster, tls_replication, .. } = *self.settings;
-        let address = Address::from_wire(link.peer_ip.clone(), header.ports, tls_cluster);
-        let is_local = link.peer_ip == link.local_ip
-            || link.peer_ip.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        let mut neighbors = self.nodes.values().filter(|node| {
-            let is_there =
-                node.address.ip == link.peer_ip || is_local && node.has_flag(NodeFlags::MYSELF);
-            is_there && !node.has_flag(NodeFlags::HANDSHAKE) && !node.is_failing()
-        });
-        let is_trusted_host = neighbors.clone().next().is_some();
-        // The client port of a member would pass the check.
-        let port = address.data_port(tls_replication);
-        let is_borrowed = neighbors.any(|node| node.address.data_port(tls_replication) == port);
-        let has_keys = header.message_flags.intersects(MessageFlags::PASSWORD_KEYS);
-        (is_trusted_host && !is_borrowed && !has_keys)
-            .then_some(Applicant { id: header.sender, address })
+    /// Returns the reason and the remedy for the MEET of an unknown node without a current key.
+    fn refuse_meet(&mut self, ip: &str, header: &Header) -> String {
+        if header.message_flags.intersects(MessageFlags::PASSWORD_KEYS) {
+            return "it has not proved the password. Give it the password of this node".to_owned();
+        }
+        let is_tls = self.settings.tls_cluster;
+        let address = Address::from_wire(ip.to_owned(), header.ports, is_tls);
+        let (port, bus_port) = (address.data_port(is_tls), address.bus_port);
+        self.refused_nodes.retain(|node| node.address != address);
+        if self.refused_nodes.len() == REFUSED_NODES_MAX {
+            self.refused_nodes.remove(0);
+        }
+        self.refused_nodes.push(RefusedNode { id: header.sender, address, refused_at: self.now });
+        format!(
+            "Redis, Valkey and earlier versions cannot prove the password. If it is your node, send \
+             CLUSTER MEET {ip} {port} {bus_port} to this node"
+        )
     }
 }

@@ -124,6 +124,9 @@ impl Cluster {
             // close each other's duplicate links, and can be left with none.
             node.last_connect_at = 0;
         }
+        if let Some(key) = state.node.filter(|_| state.connected && state.sender_id.is_none()) {
+            self.warn_about_unanswered_meet(key);
+        }
     }
 
     pub fn link(&self, link: LinkId) -> Option<&Link> {

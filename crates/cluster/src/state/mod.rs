@@ -55,7 +55,7 @@ use std::sync::Arc;
 use rand::{SeedableRng, rngs::StdRng};
 
 pub use admin::{AdminError, SetSlot};
-pub use admission::{Admission, Applicant, Handshake, Proof};
+pub use admission::{Admission, Handshake, Proof};
 pub use authority::{Assignment, Authority};
 pub use cron::TICK;
 pub use election::ReplState;
@@ -88,8 +88,6 @@ pub enum Output {
     Close {
         link: LinkId,
     },
-    /// Call [`Cluster::meet`] for this node if its client port needs the password of this one.
-    CheckApplicant(Applicant),
     /// Send an encoded message. The bytes are shared, so a broadcast is encoded once. `is_bulk`
     /// marks published messages, which have lower priority than all others.
     Send {
@@ -223,6 +221,8 @@ struct Pacing {
     tracks_orphans: bool,
     /// The earliest time for the next warning about a refused node.
     next_refusal_warning: Millis,
+    /// The same for a node that refuses this one.
+    next_unanswered_meet_warning: Millis,
 }
 
 /// This node's view of the cluster. See the module documentation.
@@ -238,6 +238,8 @@ pub struct Cluster {
     myself: NodeKey,
     authority: Authority,
     admission: Admission,
+    /// The last nodes that were refused because they cannot prove a password, oldest first.
+    refused_nodes: Vec<admission::RefusedNode>,
     slots: SlotTable,
     transfers: SlotTransfers,
     current_epoch: u64,
@@ -299,6 +301,7 @@ impl Cluster {
             myself: NodeKey(0),
             authority: Authority::Gossip,
             admission: Admission::default(),
+            refused_nodes: Vec::new(),
             slots: SlotTable {
                 owners: vec![None; SLOTS as usize],
                 unclaimed: SlotSet::new(),

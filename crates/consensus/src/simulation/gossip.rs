@@ -57,7 +57,6 @@ impl Gossip {
                 Output::SiteRoleChanged(role) => server.site_role_changed(role),
                 Output::Publish { .. }
                 | Output::PublishesMissed
-                | Output::CheckApplicant(_)
                 | Output::AwaitedReplicasChanged
                 | Output::SlotsLost(_)
                 | Output::SlotsMoved(_) => {}

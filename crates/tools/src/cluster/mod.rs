@@ -159,6 +159,11 @@ async fn perform(session: &Session, cluster: &Cluster, plan: &Plan) -> Result<()
     consistency::check(cluster, plan).await?;
     let info = consistency::voting_info(cluster).await?;
     let shared = info.as_ref().map(shared_config::names).unwrap_or_default();
+    // Shared users reach a node that has the bus secret, and outlast its restarts.
+    let shares_users = info.as_ref().is_some_and(|it| it.number("cluster_shared_users") == 1);
+    if !shares_users && cluster.group_name().is_empty() {
+        users::check_passwords(cluster, plan).await?;
+    }
     describe::describe(report, &cluster.members, plan, &shared);
     placement::shared_locations(&cluster.members).for_each(|warning| report.warn(warning));
     capacity::check(&cluster.members, plan, session.timeout).await?;

@@ -122,6 +122,11 @@ impl Diagnosis<'_> {
     fn check_shard(&mut self, primary: &Member) {
         let nodes = self.cluster.members.iter().filter(|it| it.shard() == primary.id);
         let (address, running) = (&primary.address, nodes.clone().filter(|it| it.is_up()).count());
+        // The state of such a node is unknown, and it has a problem of its own.
+        if (primary.is_up() || primary.refuses_login()) && nodes.clone().any(Member::refuses_login)
+        {
+            return;
+        }
         let mut successors =
             nodes.filter(|it| it.id != primary.id && it.is_up() && it.allows_failover);
         let state = self.state_of(primary).map_or("", |it| it.text("cluster_shard_state"));
@@ -226,6 +231,13 @@ impl Diagnosis<'_> {
 
     fn check_reachable(&mut self, member: &Member) {
         let Err(cause) = &member.node else { return };
+        if member.refuses_login() {
+            return self.add(
+                format!("{} is running, but does not accept the password", member.address),
+                "Log in to it with its own password, and give it that of the other nodes with ACL \
+                 SETUSER. Then correct its configuration file or its ACL file",
+            );
+        }
         if member.ip.is_empty() {
             let remove = self.command("remove-node", member.id.as_str());
             let remedy = match self.is_group {
@@ -288,6 +300,7 @@ impl Diagnosis<'_> {
     fn check_role(&mut self, member: &Member, state: &Info) {
         let info = &member.info;
         let blocker = info.text("replica_promotion_blocker");
+        let primary = self.cluster.members.iter().find(|it| Some(it.id) == member.primary);
         let (problem, remedy) = match state.text("cluster_shard_state") {
             _ if member.is_failed => (
                 "is reachable, but the cluster considers it failed",
@@ -312,15 +325,15 @@ impl Diagnosis<'_> {
             _ if info.number("master_sync_in_progress") == 1 => {
                 ("is copying the data of its primary", "Wait until it has finished")
             }
+            _ if primary.is_some_and(|primary| member.awaits_snapshot_of(primary)) => (
+                "is waiting for the data of its primary",
+                "Wait until it has them. The transfer starts after repl-diskless-sync-delay",
+            ),
             // With strong consistency, a restarted primary also reports a link that is down.
             _ if member.primary.is_some() && !member.is_replicating() => (
                 "is not replicating",
-                self.pick(
-                    "Check that its primary is running, that it reaches the client port of that \
-                     node, and that it has the password. Its log has the error",
-                    "Check that its primary is running, and that it reaches the client port of \
-                     that node. Its log has the error",
-                ),
+                "Check that its primary is running, and that it reaches the client port of that \
+                 node. Its log has the error",
             ),
             "out-of-sync" | "eligible" => (
                 "is not in the in-sync set",
@@ -411,6 +424,13 @@ impl Diagnosis<'_> {
         let is_shared = |(_, state): &NodeState<'_>| state.number("cluster_shared_users") == 1;
         if self.is_group || self.states.iter().any(is_shared) {
             return;
+        }
+        for (open, other) in users::find_open_nodes(self.cluster, |_| true).await {
+            self.add(
+                format!("{} has no password, but {} has one", open.address, other.address),
+                "Give it the password with CONFIG SET requirepass, and add that to its \
+                 configuration file",
+            );
         }
         for cause in users::find_differences(self.cluster).await {
             self.add(cause, "Give all nodes the same users with ACL SETUSER, or share the users");
@@ -537,6 +557,7 @@ impl Diagnosis<'_> {
         for id in voters.split_terminator(',').filter(|id| !is_running(id)) {
             let member = self.cluster.members.iter().find(|it| it.id.as_str() == id);
             let remedy = match has_leader {
+                _ if member.is_some_and(Member::refuses_login) => "Give it the password",
                 _ if member.is_some_and(hangs) => "Make it answer again, or restart it",
                 true => "Start it, or remove it. Another node then takes its place",
                 false => "Start it",

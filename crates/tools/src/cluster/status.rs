@@ -55,6 +55,7 @@ pub(super) async fn run(session: &Session, address: &str) -> Result<()> {
         }
     }
     describe_open_bus(&states).into_iter().for_each(|warning| report.warn(warning));
+    states.iter().flat_map(describe_refused_nodes).for_each(|warning| report.warn(warning));
     // A loss is in the past, and the consumers have a gap, so it leaves the cluster healthy.
     let losses = Vec::from_iter(members.iter().flat_map(|member| describe_feed_losses(member)));
     losses.iter().for_each(|loss| report.say(&format!("Note: {loss}.")));
@@ -103,16 +104,33 @@ fn describe_open_bus(states: &[NodeState<'_>]) -> Option<String> {
         let nodes = states.iter().filter(|it| values.contains(&it.1.text(super::BUS_PROTECTION)));
         Vec::from_iter(nodes.map(|(member, _)| member.address.as_str())).join(", ")
     };
-    if having(&["partial", "none"]).is_empty() {
+    let open = having(&["", "none"]);
+    // A member stays proven after it has lost its password.
+    let has_lost_password = !open.is_empty() && !having(&["password"]).is_empty();
+    if having(&["partial", "none"]).is_empty() && !has_lost_password {
         return None;
     }
-    let open = having(&["", "none"]);
     let nodes = if open.is_empty() { "a node that is down or has another password" } else { &open };
     Some(format!(
         "the cluster bus is unprotected, because any host can join through {nodes}. It is protected \
          once all nodes run this version of Tsubame with the same password, and with \
          cluster-bus-auth-required yes"
     ))
+}
+
+/// Any host can cause this, so it leaves the cluster healthy.
+fn describe_refused_nodes((member, state): &NodeState<'_>) -> Vec<String> {
+    let describe = |node: &str| {
+        let (address, bus_port) = node.split_once('@')?;
+        let (ip, port) = address.rsplit_once(':')?;
+        Some(format!(
+            "{0} has refused the node at {address}, because Redis, Valkey and earlier versions \
+             cannot prove the password. If it is your node, send `CLUSTER MEET {ip} {port} \
+             {bus_port}` to {0}",
+            member.address
+        ))
+    };
+    state.text("cluster_bus_refused_nodes").split(',').filter_map(describe).collect()
 }
 
 fn describe_feed_losses(member: &Member) -> impl Iterator<Item = String> {
@@ -149,10 +167,15 @@ fn to_json(member: &Member, lag_bytes: Option<u64>) -> Value {
 
 fn to_row(member: &Member, lag_bytes: Option<u64>) -> [String; COLUMNS.len()] {
     let (info, is_replica) = (&member.info, member.primary.is_some());
+    let state = match () {
+        () if member.is_up() => "",
+        () if member.refuses_login() => " (no login)",
+        () => " (down)",
+    };
     [
         format!("{}{}", if is_replica { "  " } else { "" }, member.address),
         member.id.as_str()[..8].to_owned(),
-        format!("{}{}", role(member), if member.is_up() { "" } else { " (down)" }),
+        format!("{}{state}", role(member)),
         if is_replica { String::new() } else { member.slots.len().to_string() },
         if member.is_up() { info.key_count().to_string() } else { String::new() },
         describe_memory(member),

@@ -6,8 +6,9 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::plan::refuse;
-use crate::common::topology::{Cluster, View};
+use super::BUS_PROTECTION;
+use super::plan::{Plan, refuse};
+use crate::common::topology::{Cluster, Member, View};
 use crate::common::{Node, Result, Session};
 
 /// Rules that grant nothing, and that only some servers and versions list.
@@ -105,6 +106,49 @@ pub(super) async fn find_differences(cluster: &Cluster) -> Vec<String> {
         }
     }
     differences
+}
+
+/// Refuses a plan that joins nodes with and without a password. A copied password would be too
+/// late for the bus, and lost at a restart without `aclfile`.
+pub(super) async fn check_passwords(cluster: &Cluster, plan: &Plan) -> Result<()> {
+    if !cluster.members.iter().any(|member| member.is_joining) {
+        return Ok(());
+    }
+    let is_new_cluster = plan.copies.is_none();
+    let open = find_open_nodes(cluster, |it| is_new_cluster || !it.is_joining).await;
+    match open.into_iter().find(|(it, _)| is_new_cluster || it.is_joining) {
+        Some((open, other)) => refuse(format!(
+            "{} has no password, but {} has one. Start both with the same requirepass or ACL users",
+            open.address, other.address
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns each node without a password, and a node with one for which `is_reference` holds. Skips
+/// nodes that deny `ACL LIST`.
+pub(super) async fn find_open_nodes(
+    cluster: &Cluster,
+    is_reference: impl Fn(&Member) -> bool,
+) -> Vec<(&Member, &Member)> {
+    let (mut open, mut reference) = (Vec::new(), None);
+    for (member, node) in cluster.reachable() {
+        let (Ok(mut users), Ok(state)) = (list(node).await, node.cluster_info().await) else {
+            continue;
+        };
+        let default = users.remove(&("user".into(), "default".into())).unwrap_or_default();
+        let flags = rules(&default).0;
+        if flags.contains("on") && flags.contains("nopass") && state.text(BUS_PROTECTION).is_empty()
+        {
+            open.push((member, default));
+        } else if reference.is_none() && is_reference(member) {
+            reference = Some((member, default));
+        }
+    }
+    let Some((other, expected)) = reference else { return Vec::new() };
+    // Only Tsubame reports that a restricted default user without a password is protected.
+    open.retain(|(member, default)| member.is_tsubame() || rules(default) != rules(&expected));
+    open.into_iter().map(|(member, _)| (member, other)).collect()
 }
 
 /// Each line of `ACL LIST` is `user NAME RULE...` or `role NAME RULE...`.

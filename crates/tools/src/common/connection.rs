@@ -22,6 +22,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Part of the error for a node that hangs.
 pub(crate) const NOT_ANSWERING: &str = "It accepts connections, but does not answer";
 
+/// Part of the error for a node that refuses the login.
+pub(super) const LOGIN_REFUSED: &str = "Check the user and the password; see --help";
+
 /// Returns the password from `REDISCLI_AUTH`, the variable that redis-cli also reads.
 pub(crate) fn password_from_env() -> Option<String> {
     std::env::var("REDISCLI_AUTH").ok()
@@ -169,9 +172,7 @@ impl Connector {
             Some(_) if text.contains("timed out") => {
                 &format!("{NOT_ANSWERING}, or this is not its TLS port")
             }
-            _ if text.contains("NOAUTH") || text.contains("WRONGPASS") => {
-                "Check the user and the password; see --help"
-            }
+            _ if text.contains("NOAUTH") || text.contains("WRONGPASS") => LOGIN_REFUSED,
             Some(_) => "Check that this is a TLS port, and check the certificates",
             None => "If this is a TLS port, use --tls",
         };
@@ -311,6 +312,14 @@ impl Info {
             rule => Some(format!("{number} evict {rule}")),
         };
         Vec::from_iter(self.database_stats().into_keys().filter_map(rule)).join(", ")
+    }
+
+    /// Returns `true` if this primary has a replica at that address whose snapshot has not started.
+    pub(crate) fn is_preparing_snapshot_for(&self, ip: &str, port: u16) -> bool {
+        (0..self.number("connected_slaves")).any(|number| {
+            let part = |part| self.text_part(&format!("slave{number}"), part);
+            [part("ip"), part("state")] == [ip, "wait_bgsave"] && part("port").parse() == Ok(port)
+        })
     }
 
     /// Returns the lines of `INFO feeds`.

@@ -7,6 +7,7 @@ use tsubame_base::CompactSort;
 use tsubame_client::{FromReply, Value};
 use tsubame_cluster::{NodeId, SLOTS, SlotSet};
 
+use super::connection::LOGIN_REFUSED;
 use super::{Connector, Error, Info, Node, Result, Session, wait_for};
 
 /// The shortest part of a node ID that names a node.
@@ -85,6 +86,16 @@ impl Member {
     /// Returns `true` if the node has answered the tool.
     pub(crate) fn is_up(&self) -> bool {
         !self.info.text("role").is_empty()
+    }
+
+    /// Returns `true` if the node is running, but does not accept the user and the password.
+    pub(crate) fn refuses_login(&self) -> bool {
+        self.node.as_ref().is_err_and(|cause| cause.contains(LOGIN_REFUSED))
+    }
+
+    /// Returns `true` if the node has logged in to `primary`, which has yet to send its data.
+    pub(crate) fn awaits_snapshot_of(&self, primary: &Self) -> bool {
+        primary.info.is_preparing_snapshot_for(&self.ip, self.port)
     }
 
     /// Returns the ID of the primary of the node's shard.

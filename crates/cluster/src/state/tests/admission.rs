@@ -79,25 +79,29 @@ fn retired_keys_are_needed_until_each_member_has_shown_the_newest_ones() {
 }
 
 #[test]
-fn password_is_offered_only_to_the_hosts_of_the_cluster() {
-    for (ip, port, is_checked) in [
-        (OWN_IP, 7002, true),
-        ("127.0.0.1", 7002, true),
-        (MEMBER_IP, 7002, true),
-        ("10.0.0.3", 7002, false),
-        (MEMBER_IP, 7001, false),
-        (OWN_IP, 7000, false),
-    ] {
-        let mut meet = heartbeat(&node(7002), HeartbeatKind::Meet);
+fn newest_nodes_that_cannot_prove_a_password_are_reported_until_they_join() {
+    let mut own = node(7000);
+    let ports = |own: &Cluster| Vec::from_iter(own.refused_nodes().map(|it| it.port));
+    assert!(!deliver(
+        &mut own,
+        MEMBER_IP,
+        &heartbeat(&node(7001), HeartbeatKind::Meet),
+        Proof::None
+    ));
+    assert_eq!(own.refused_nodes().count(), 0);
+    for port in (7001..=7010).chain([7010]) {
+        let mut meet = heartbeat(&node(port), HeartbeatKind::Meet);
         let header = meet.header.as_mut().unwrap();
-        header.message_flags = MessageFlags::empty();
-        (header.ip, header.ports.port) = (MEMBER_IP.into(), port);
-        let (mut own, _) = pair();
-        assert!(!deliver(&mut own, ip, &meet, Proof::None));
-        let checked = own.outputs.iter().find_map(|output| match output {
-            Output::CheckApplicant(applicant) => Some(applicant.address.ip.as_str()),
-            _ => None,
-        });
-        assert_eq!(checked, is_checked.then_some(ip), "{ip}:{port}");
+        (header.message_flags, header.ports.port) = (MessageFlags::empty(), port);
+        assert!(!deliver(&mut own, MEMBER_IP, &meet, Proof::None));
+        assert!(own.outputs.iter().all(|it| matches!(it, Output::Close { .. })));
     }
+    assert_eq!(ports(&own), Vec::from_iter(7003..=7010));
+    own.meet(1, MEMBER_IP.parse().unwrap(), 7010, 17010);
+    let link = own.nodes().find_map(|(_, node)| node.link).unwrap();
+    own.on_connected(1, link);
+    own.on_message(1, link, 0, &heartbeat(&node(7010), HeartbeatKind::Pong));
+    assert_eq!(ports(&own), Vec::from_iter(7003..=7009));
+    own.tick(600_001);
+    assert_eq!(own.refused_nodes().count(), 0);
 }
