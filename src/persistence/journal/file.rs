@@ -76,6 +76,7 @@ impl JournalFile {
     pub(super) fn bind(&mut self, base: Option<FileIdentity>, config: &Config) -> io::Result<()> {
         self.header.port = guest::own_port(config);
         self.header.base = base;
+        self.header.seen = None;
         self.header.inode = inode_id(&self.file.metadata()?);
         self.header.write(&self.file)
     }
@@ -97,14 +98,17 @@ impl JournalFile {
     /// Warns if the user has replaced the base. Otherwise keeps a change of its `ctime` from counting
     /// as an overwrite at the next start.
     pub(super) fn watch_base(&mut self) {
-        let Some(base) = self.header.base else { return };
-        match fs::metadata(&self.dump).ok().filter(|present| base.is_same_file(present)) {
-            Some(present)
-                if self.file.metadata().is_ok_and(|it| changed(&present) > changed(&it)) =>
-            {
-                self.update_header();
+        if self.header.base.is_none() {
+            return;
+        }
+        match fs::metadata(&self.dump).ok().filter(|present| self.header.is_base(present)) {
+            Some(present) => {
+                if self.header.record_base(&present)
+                    || self.file.metadata().is_ok_and(|it| changed(&present) > changed(&it))
+                {
+                    self.update_header();
+                }
             }
-            Some(_) => {}
             // A save of this server or of a guest explains the change.
             None if next_path(&self.dump).exists() || guest::has_saved(&self.dump) => {}
             None if self.file.metadata().is_ok_and(|it| it.nlink() == 0) && !self.is_removed() => {}
@@ -124,7 +128,7 @@ impl JournalFile {
             return false;
         }
         self.has_warned_of_removal = match (self.header.base, fs::metadata(&self.dump)) {
-            (Some(base), Ok(present)) => base.is_same_file(&present),
+            (Some(_), Ok(present)) => self.header.is_base(&present),
             (None, Err(_)) => self.dump.parent().is_some_and(Path::exists),
             _ => false,
         };

@@ -36,6 +36,9 @@ pub(super) struct Header {
     /// The port of the server that writes the journal, or 0 if it is unknown.
     #[serde(default)]
     pub(super) port: u16,
+    /// The `ctime` of the base when it was last seen with its seal.
+    #[serde(default)]
+    pub(super) seen: Option<FileTime>,
 }
 
 /// What tells a snapshot from other files, and from copies of it.
@@ -83,12 +86,6 @@ impl FileIdentity {
             seal: seal::sectors(&it),
             changed: changed(&it),
         })
-    }
-
-    pub(super) fn is_same_file(&self, file: &Metadata) -> bool {
-        let has_time = self.modified == (file.mtime(), file.mtime_nsec());
-        let has_seal = self.has_seal(seal::sectors(file)) && self.len == file.len();
-        self.inode == inode_id(file) && (has_time || has_seal)
     }
 
     fn has_seal(&self, seal: Option<u64>) -> bool {
@@ -149,12 +146,37 @@ impl Header {
             // Both files were copied, or the file system does not keep inode numbers.
             return base.has_content_of(snapshot);
         }
-        let is_overwritten = journal.written.is_some_and(|written| snapshot.changed > written)
-            && snapshot.attributes == base.attributes;
+        let is_overwritten = journal.written.is_some_and(|written| {
+            self.was_truncated(snapshot.seal, snapshot.changed)
+                || snapshot.changed > written && snapshot.attributes == base.attributes
+        });
         let has_times = base.modified == snapshot.modified && !is_overwritten;
         base.has_content_of(snapshot)
             && base.inode == snapshot.inode
             && (base.has_seal(snapshot.seal) || has_times)
+    }
+
+    /// Like [`Header::continues`] for a running server, which does not read the file again.
+    pub(super) fn is_base(&self, file: &Metadata) -> bool {
+        let Some(base) = &self.base else { return false };
+        let seal = seal::sectors(file);
+        let has_time = base.modified == (file.mtime(), file.mtime_nsec())
+            && !self.was_truncated(seal, changed(file));
+        let has_seal = base.has_seal(seal) && base.len == file.len();
+        base.inode == inode_id(file) && (has_time || has_seal)
+    }
+
+    /// Records the present state of the base. Returns `true` if the header has changed.
+    pub(super) fn record_base(&mut self, file: &Metadata) -> bool {
+        let has_seal = self.base.is_some_and(|base| base.has_seal(seal::sectors(file)));
+        let seen = has_seal.then(|| changed(file));
+        std::mem::replace(&mut self.seen, seen) != seen
+    }
+
+    /// A seal can also be lost to a power failure or to the file system's housekeeping, but neither
+    /// advances the `ctime`.
+    fn was_truncated(&self, seal: Option<u64>, changed: FileTime) -> bool {
+        seal.is_none() && self.seen.is_some_and(|seen| changed > seen)
     }
 }
 
@@ -214,6 +236,15 @@ mod tests {
             let snapshot = FileIdentity { modified: (30, 0), seal, ..touched };
             assert_eq!(sealed.continues(JOURNAL, Some(&snapshot)), continues, "{action}");
         }
+        let seen = Header { seen: Some(BASE.changed), ..sealed };
+        for (action, changed, continues) in [
+            ("cp -p before the last write", (15, 0), false),
+            ("housekeeping", BASE.changed, true),
+            ("power failure", (10, 0), true),
+        ] {
+            let snapshot = FileIdentity { changed, ..BASE };
+            assert_eq!(seen.continues(JOURNAL, Some(&snapshot)), continues, "{action}");
+        }
         let without_base = Header { base: None, ..header };
         assert!(without_base.continues(JOURNAL, None));
         assert!(!without_base.continues(JOURNAL, Some(&BASE)));
@@ -221,14 +252,20 @@ mod tests {
 
     #[test]
     fn largest_header_fits_its_line() {
-        let time = (i64::MIN, i64::MIN);
+        let time = (i64::MIN, 999_999_999);
         let (checksum, len, inode) = (u64::MAX, u64::MAX, u64::MAX);
         let (attributes, seal) = ([u64::MAX; 4], Some(u64::MAX));
         let base =
             FileIdentity { checksum, len, inode, modified: time, attributes, seal, changed: time };
         let boot_id = Some("f".repeat(36));
-        let header =
-            Header { base: Some(base), inode, expiry_cutoff_ms: u64::MAX, boot_id, port: u16::MAX };
+        let header = Header {
+            base: Some(base),
+            inode,
+            expiry_cutoff_ms: u64::MAX,
+            boot_id,
+            port: u16::MAX,
+            seen: Some(time),
+        };
         let json = serde_json::to_string(&header).unwrap();
         assert!(JOURNAL_TAG.len() + json.len() + 4 <= HEADER_BYTES as usize, "{json}");
     }

@@ -46,6 +46,20 @@ fn snapshot_that_the_user_replaces_or_deletes_wins() {
 }
 
 #[test]
+fn copy_onto_the_snapshot_of_a_running_server_wins() {
+    for script in ["cp copy dump.rdb", "cp -p copy dump.rdb"] {
+        let mut server = Server::start(JOURNAL);
+        let replies = [("INCR a", ":1"), ("SAVE", "+OK"), ("DEBUG SLEEP 0.02", "+OK")];
+        assert_replies(&mut server.client(), &replies);
+        run_shell(&server, &format!("cp -p dump.rdb copy; {script}"));
+        wait_until("it is logged", || count_in_log(&server, "was moved, replaced or deleted") == 1);
+        assert_replies(&mut server.client(), &[("INCR a", ":2")]);
+        assert_eq!(call(&mut crash(&mut server, JOURNAL), "GET a"), "\"1\"", "{script}");
+        assert_eq!(count_in_log(&server, "Not replaying the journal"), 1, "{script}");
+    }
+}
+
+#[test]
 fn journal_survives_what_is_done_to_a_whole_volume() {
     for script in [
         "touch dump.rdb",
