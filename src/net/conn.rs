@@ -12,7 +12,7 @@ use tsubame_transport::socket::Socket;
 use tsubame_transport::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
 
 use super::invalidation_fence::InvalidationFence;
-use super::output_queue::{OutputQueue, SEND_BYTES_MAX, write_some};
+use super::output_queue::{BATCH_BYTES_MAX, OutputQueue, SEND_BYTES_MAX, write_some};
 use crate::dispatch::Executor;
 use crate::persistence::reply_release;
 use crate::server::command::WaitReason;
@@ -55,6 +55,8 @@ pub(super) struct Conn {
     exempt_input: TemporaryMemory<kind::Requests>,
     /// The maximum size of the next read into the input buffer of a round.
     pub(super) read_bytes: usize,
+    /// The size of its largest recent read.
+    recent_read_bytes: usize,
     /// The parser state for the incomplete request at the start of the query buffer.
     pub(super) resume: Option<Box<PartialRequest>>,
     /// The query buffer holds a request that exceeds the limits for unauthenticated clients, but an
@@ -137,6 +139,12 @@ pub(super) const READ_BYTES: usize = 32 * 1024;
 /// The same for a client that sends large values. Each would otherwise need its own round.
 pub(super) const LARGE_READ_BYTES: usize = 256 * 1024;
 
+/// Connections with larger reads are not batched. Each needs its space before the size is known.
+const BATCHED_READ_BYTES_MAX: usize = 8 * 1024;
+
+/// The space for a batched read exceeds the recent reads by a quarter, and by this.
+const BATCHED_READ_MARGIN_BYTES: usize = 256;
+
 /// The initial capacity of a query buffer, and its minimum growth.
 const QUERY_BUFFER_BYTES_MIN: usize = 16 * 1024;
 
@@ -188,6 +196,7 @@ impl Conn {
             read_ahead: VecDeque::new(),
             exempt_input: TemporaryMemory::default(),
             read_bytes: READ_BYTES,
+            recent_read_bytes: 0,
             resume: None,
             awaits_auth: false,
             has_fiber_turn: false,
@@ -255,6 +264,41 @@ impl Conn {
         Ok(())
     }
 
+    /// Returns `true` if the socket takes and gives the bytes of the protocol as they are.
+    #[inline]
+    fn is_plain(&self) -> bool {
+        matches!(self.socket, Socket::Tcp(_) | Socket::Unix(_))
+    }
+
+    /// Returns `true` if new output may be written to the socket without this `Conn`.
+    #[inline]
+    pub(super) fn can_send_directly(&self) -> bool {
+        self.is_plain() && self.output.is_empty() && !self.is_held()
+    }
+
+    /// Returns the queued output if a batch can send it. [`Conn::record_sent`] must follow that.
+    pub(super) fn batched_output(&self) -> Option<&[u8]> {
+        let is_due = self.is_plain() && !self.is_held() && self.output.len() <= BATCH_BYTES_MAX;
+        self.output.as_slice().filter(|_| is_due)
+    }
+
+    /// Removes `bytes` from the queued output.
+    pub(super) fn record_sent(&mut self, bytes: usize) {
+        if bytes > 0 {
+            self.output.consume(bytes);
+            self.can_send_more = false;
+            self.publish_output_bytes();
+        }
+    }
+
+    /// Returns the space that the next read needs, if it can be part of a batch.
+    #[inline]
+    pub(super) fn batched_read_bytes(&self) -> Option<usize> {
+        let recent = self.recent_read_bytes;
+        (self.is_plain() && self.input_bytes() == 0 && recent <= BATCHED_READ_BYTES_MAX)
+            .then_some(recent + recent / 4 + BATCHED_READ_MARGIN_BYTES)
+    }
+
     /// Queues `bytes` to be sent with later output. The caller must arrange for that.
     pub(super) fn queue(&mut self, bytes: &[u8]) {
         self.output.push(bytes);
@@ -265,8 +309,8 @@ impl Conn {
     pub(super) fn send_vectored(&mut self, mut parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         if let [only] = parts {
             return self.send(only);
-        } else if matches!(self.socket, Socket::Tcp(_) | Socket::Unix(_)) {
-            if self.output.is_empty() && !self.is_held() {
+        } else if self.is_plain() {
+            if self.can_send_directly() {
                 // An error recurs below.
                 let sent = self.socket.write_vectored(parts).unwrap_or(0);
                 IoSlice::advance_slices(&mut parts, sent);
@@ -386,6 +430,7 @@ impl Conn {
         info.reads.store(info.reads.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         info.last_active_ms.store(now_ms, Ordering::Relaxed);
         self.query_peak = self.query_peak.max(self.query_buffer.len().max(len));
+        self.recent_read_bytes = len.max(self.recent_read_bytes - self.recent_read_bytes / 16);
     }
 
     /// Returns how long the connection has been idle, for `timeout`. Called once a second.

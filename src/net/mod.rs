@@ -11,5 +11,6 @@ mod event_loop;
 mod invalidation_fence;
 mod output_queue;
 mod round;
+mod socket_batch;
 
 pub use event_loop::EventLoop;

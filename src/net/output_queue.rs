@@ -158,8 +158,12 @@ impl OutputQueue {
                 Err(error) => return Err(error),
             }
         }
-        self.chunks = VecDeque::new();
         Ok(true)
+    }
+
+    /// Returns the unsent bytes if there are any, and they are contiguous.
+    pub(super) fn as_slice(&self) -> Option<&[u8]> {
+        self.chunks.front().filter(|_| self.chunks.len() == 1).map(|chunk| &chunk[self.sent..])
     }
 
     /// Returns up to `max` of the first unsent bytes.
@@ -175,7 +179,7 @@ impl OutputQueue {
     }
 
     /// Removes bytes that have been sent.
-    fn consume(&mut self, bytes: usize) {
+    pub(super) fn consume(&mut self, bytes: usize) {
         self.bytes -= bytes;
         self.sent += bytes;
         self.since_ms = 0;
@@ -183,6 +187,9 @@ impl OutputQueue {
             self.sent -= first.len();
             self.capacity -= first.capacity();
             self.chunks.pop_front();
+        }
+        if self.is_empty() {
+            self.chunks = VecDeque::new();
         }
     }
 }

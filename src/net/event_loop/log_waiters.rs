@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use super::EventLoop;
 use crate::net::conn::Conn;
 use crate::net::invalidation_fence::InvalidationFence;
+use crate::net::socket_batch::{self, Batch};
 use crate::persistence::reply_release;
 use crate::replication::DirectAcks;
 use crate::server::command::WaitReason;
@@ -94,7 +95,15 @@ impl EventLoop {
         // A connection that is read while it is held is added again.
         waiters.sort_unstable();
         waiters.dedup();
-        waiters.retain(|&token| self.check_log_waiter(token, release));
+        let is_released = |token: &usize| self.release_output(*token, release);
+        let released: Batch<usize> = waiters.iter().copied().filter(is_released).collect();
+        socket_batch::send_queued(&self.executor, &mut self.conns, &released);
+        for token in released {
+            if self.send_more(token) {
+                self.resume(token, WaitReason::Durability);
+            }
+        }
+        waiters.retain(|&token| self.check_log_waiter(token));
         // Resuming a client may have added new waiters, so append instead of assigning.
         self.log_waiters.append(&mut waiters);
         self.reported_log_waiters = self.log_waiters.len();
@@ -109,37 +118,35 @@ impl EventLoop {
         }
     }
 
-    /// Sends a client's held replies if `durable_offset` covers them, and ends its `WAIT` or
-    /// `WAITAOF` if that is satisfied. Returns `true` if it must keep waiting.
-    fn check_log_waiter(&mut self, token: usize, (durable_offset, kind): (u64, ReplyWait)) -> bool {
-        let Some(conn) = self.conns.get_mut(token) else { return false };
-        if conn.is_held() {
-            let (since, last_kind) = (conn.hold.since, conn.hold.kind);
-            let has_waited_for_log = conn.is_held_for_log();
-            if !conn.release_if_durable(durable_offset) {
-                conn.hold.kind = kind;
-                if conn.hold.has_released_prefix {
-                    self.resume(token, WaitReason::Durability);
-                }
-                return true;
+    /// Stops holding a client's replies if `durable_offset` covers them. Returns `true` if they must
+    /// be sent now.
+    fn release_output(&mut self, token: usize, (durable_offset, kind): (u64, ReplyWait)) -> bool {
+        let Some(conn) = self.conns.get_mut(token).filter(|it| it.is_held()) else { return false };
+        let (since, last_kind) = (conn.hold.since, conn.hold.kind);
+        let has_waited_for_log = conn.is_held_for_log();
+        if !conn.release_if_durable(durable_offset) {
+            conn.hold.kind = kind;
+            if conn.hold.has_released_prefix {
+                self.resume(token, WaitReason::Durability);
             }
+            return false;
+        }
+        if has_waited_for_log {
             let executor = &self.executor;
             let micros = executor.micros(executor.ticks().saturating_sub(since));
-            if has_waited_for_log {
-                executor.server.record_reply_wait(
-                    executor.worker_id,
-                    last_kind,
-                    micros,
-                    executor.now_ms,
-                );
-            }
-            if !self.send_more(token) {
-                return false;
-            }
-            self.resume(token, WaitReason::Durability);
+            executor.server.record_reply_wait(executor.worker_id, last_kind, micros, executor.now_ms);
         }
-        let target =
-            self.conns[token].client.blocked.as_ref().and_then(|blocked| blocked.wait_target());
+        true
+    }
+
+    /// Ends a client's `WAIT` or `WAITAOF` if that is satisfied. Returns `true` if it must keep
+    /// waiting, or its replies are still held.
+    fn check_log_waiter(&mut self, token: usize) -> bool {
+        let Some(conn) = self.conns.get(token) else { return false };
+        if conn.is_held() {
+            return true;
+        }
+        let target = conn.client.blocked.as_ref().and_then(|blocked| blocked.wait_target());
         match target.map(|target| target.is_reached(&self.executor.server)) {
             Some(Ok(true)) => self.cancel_wait(token, UnblockReason::OffsetReached),
             Some(Ok(false)) => return true,

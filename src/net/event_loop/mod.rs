@@ -1,7 +1,7 @@
 //! The event loop of a worker.
 //!
-//! Each iteration reads the ready connections, runs their requests in rounds and sends the replies.
-//! Between rounds it handles:
+//! Each iteration reads the ready connections ([`input`]), runs their requests in rounds and sends
+//! the replies. Between rounds it handles:
 //!
 //! - messages from other threads, including push messages for clients ([`pushes`]),
 //! - the order of subscriptions and published messages ([`publish_fence`]),
@@ -19,6 +19,7 @@ mod blocked;
 mod cold_reads;
 mod cron;
 mod handshake;
+mod input;
 mod log_waiters;
 mod over_limit;
 mod publish_fence;
@@ -30,7 +31,6 @@ mod scheduler;
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -43,6 +43,7 @@ use tsubame_transport::socket::Listener;
 
 use self::background::BackgroundTasks;
 use self::cold_reads::{ColdReader, READS};
+use self::input::Received;
 use self::publish_fence::Fences;
 use self::pushes::Pushes;
 use self::rebalance::Rebalancer;
@@ -50,6 +51,7 @@ use self::scheduler::Scheduler;
 use super::conn::ConnState;
 use super::conns::ConnTable;
 use super::round::{ConnOutcome, Round};
+use super::socket_batch;
 use crate::dispatch::{Executor, Task};
 use crate::pubsub::{defer_wakeups, wake_deferred};
 use crate::replication::{DirectAcks, FIRST_ACK_TOKEN, LINK, poll_link};
@@ -61,8 +63,6 @@ const WAKE: Token = Token(usize::MAX);
 /// The token of the first listener. Lower tokens belong to connections.
 const FIRST_LISTENER_TOKEN: usize = usize::MAX / 2;
 
-/// Maximum number of connections in a round.
-const CONNS_PER_ROUND_MAX: usize = 128;
 /// The workers divide this many slots for readiness events among themselves, within these limits.
 const ALL_EVENTS: usize = 2048;
 const EVENTS_MIN: usize = 48;
@@ -136,21 +136,11 @@ pub struct EventLoop {
     spare_capacity: TemporaryMemory<kind::Buffers>,
 }
 
-/// The result of one read from a connection.
-#[derive(Debug)]
-struct Received {
-    token: usize,
-    /// The range in the round's input buffer. Empty if the data went to the connection's query
-    /// buffer.
-    bytes: Range<usize>,
-    /// The read reached EOF.
-    is_eof: bool,
-}
-
 impl EventLoop {
     /// Creates the event loop of a worker. The waker of its mailbox must have been created from
     /// `poll`.
     pub fn new(worker_id: usize, server: Arc<Server>, poll: Poll) -> io::Result<Self> {
+        socket_batch::start(worker_id);
         let scheduler = Scheduler::new(Executor::new(worker_id, server.clone()))?;
         let cold_reader = cold_reads::new_reader(&server, &poll)?.map(Box::new);
         let mut this = Self {
@@ -565,43 +555,6 @@ impl EventLoop {
         true
     }
 
-    /// Reads from up to `max` ready connections and adds their requests to the round. Returns the
-    /// number of queue entries consumed.
-    fn read_ready_conns(&mut self, max: usize) -> usize {
-        let mut count = 0;
-        while count < max.min(CONNS_PER_ROUND_MAX) {
-            let Some(token) = self.ready.pop_front() else { break };
-            match self.conns.get_mut(token) {
-                Some(conn) if conn.read_bytes > self.round.input_room() => {
-                    self.ready.push_front(token);
-                    break;
-                }
-                Some(conn) if conn.state == ConnState::Queued => {
-                    if !std::mem::take(&mut conn.has_passed_fence)
-                        && conn.is_held()
-                        && !std::mem::take(&mut conn.hold.has_released_prefix)
-                    {
-                        // The wait can be long, so it must not hold up the queue of a key.
-                        conn.client.take_retry_state();
-                        conn.client.cold_reads = None;
-                        conn.state = ConnState::Waiting(WaitReason::Durability);
-                    } else {
-                        self.read(token);
-                    }
-                }
-                // Stale queue entry: the connection is closed or in another state.
-                _ => {}
-            }
-            count += 1;
-        }
-        let mut received = std::mem::take(&mut self.received);
-        for input in received.drain(..) {
-            self.add_to_round(input);
-        }
-        self.received = received;
-        count
-    }
-
     /// Runs the requests of the current round and applies the outcomes.
     fn run_round(&mut self) {
         while let Some(request) =
@@ -624,78 +577,6 @@ impl EventLoop {
             self.apply_outcome(outcome);
         }
         self.outcomes = outcomes;
-    }
-
-    /// Reads once from a connection. Parsing is deferred until all connections have been read,
-    /// because the kernel's work and the parser would evict each other from the CPU caches.
-    fn read(&mut self, token: usize) {
-        let conn = &mut self.conns[token];
-        conn.state = ConnState::Idle;
-        if conn.usage.rounds == 0 {
-            self.rebalancer.active.push(token);
-        }
-        conn.usage.rounds += 1;
-        let has_buffered_input = !conn.query_buffer.is_empty();
-        let mut received = Received { token, bytes: 0..0, is_eof: false };
-        // Each attempt of a waiting command parses the whole buffer again, so it must not grow.
-        // The input of a writer that waits for memory would also fill that memory.
-        let is_retrying = std::mem::take(&mut conn.has_backpressure)
-            || conn.client.flags.intersects(ClientFlags::RETRYING)
-            || has_buffered_input && conn.client.cold_reads.is_some();
-        if conn.readable && !is_retrying {
-            let result = if has_buffered_input {
-                let result = conn.read_into_query_buffer();
-                conn.exempt_input(0);
-                result
-            } else {
-                self.round.receive(conn)
-            };
-            self.executor.stats.reads.add(1);
-            match result {
-                Ok(0) if !has_buffered_input => return self.to_close.push(token),
-                Ok(0) => (conn.readable, received.is_eof) = (true, true),
-                Ok(len) => {
-                    self.executor.stats.net_input_bytes.add(len as u64);
-                    conn.record_received(len, self.executor.now_ms);
-                    if !has_buffered_input {
-                        received.bytes = self.round.commit_input(len);
-                    }
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => conn.readable = false,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => return self.to_close.push(token),
-            }
-        }
-        self.received.push(received);
-    }
-
-    /// Adds a connection's new and buffered input to the round, after checking the query buffer
-    /// limit.
-    fn add_to_round(&mut self, Received { token, bytes, is_eof }: Received) {
-        let conn = &mut self.conns[token];
-        let limits = conn.limits(&self.executor.server);
-        if conn.is_over_input_limit(&self.executor) {
-            return self.to_close.push(token);
-        }
-        let pipeline_count = self.round.pipeline_count();
-        let has_buffered_input = !conn.query_buffer.is_empty();
-        if has_buffered_input {
-            self.round.add_query_buffer(token, conn, limits);
-        } else if !bytes.is_empty() {
-            self.round.add_read(token, conn, bytes, limits);
-        }
-        if is_eof && self.round.pipeline_count() == pipeline_count {
-            // EOF, and no complete request is left in the query buffer.
-            return self.to_close.push(token);
-        }
-        if has_buffered_input || !conn.query_buffer.is_empty() {
-            conn.publish_query_buffer_stats();
-            conn.update_memory_usage(&self.executor.server.clients);
-        }
-        if conn.readable {
-            // Read the rest after this round, behind the other ready connections.
-            self.enqueue(token);
-        }
     }
 
     /// Moves a connection to its next state after a round, or closes it.

@@ -10,7 +10,7 @@ use tsubame_base::sys::{CapacityCheck, fault_injection};
 
 use super::EventLoop;
 use crate::dispatch::Executor;
-use crate::net::conn::{Conn, ConnState};
+use crate::net::conn::{Conn, ConnState, Usage};
 use crate::server::ConnLoad;
 use crate::server::command::WaitReason;
 use crate::session::{ClientFlags, ConnId, Message};
@@ -26,7 +26,7 @@ const STALLED_US: u64 = 100_000;
 #[derive(Debug, Default)]
 pub(super) struct Rebalancer {
     /// The tokens of the connections that have had a round in this interval.
-    pub(super) active: Vec<usize>,
+    active: Vec<usize>,
     /// The time that the worker has spent on rounds in this interval.
     pub(super) round_ticks: u64,
     /// The tick at which this interval started.
@@ -40,6 +40,15 @@ pub(super) struct Rebalancer {
 }
 
 impl Rebalancer {
+    /// Records that a connection is read, or is sent push messages.
+    #[inline]
+    pub(super) fn record_round(&mut self, token: usize, usage: &mut Usage) {
+        if usage.rounds == 0 {
+            self.active.push(token);
+        }
+        usage.rounds += 1;
+    }
+
     /// Accounts for, and possibly shrinks, the unused capacity of the buffers.
     pub(super) fn check_capacity(&mut self, check: &mut CapacityCheck) {
         self.loads.clear();

@@ -2,11 +2,13 @@
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
+use std::os::fd::AsFd;
 use std::sync::atomic::Ordering;
 
 use smallvec::SmallVec;
 use tsubame_base::protocol::SharedPart;
 use tsubame_base::shared_bytes::LONG_BYTES;
+use tsubame_base::sys::os::Transfer;
 
 use super::{ConnOutcome, OUT_BYTES_SOFT_MAX, Request, Round};
 use crate::dispatch::Executor;
@@ -14,6 +16,7 @@ use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
 use crate::net::invalidation_fence::InvalidationFence;
 use crate::net::output_queue::DEFERRED_BYTES_MAX;
+use crate::net::socket_batch::{self, Batch};
 use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
 
 /// The number of buffers after which replies with shared parts are passed to the socket.
@@ -33,7 +36,10 @@ impl Round {
             self.hold_for_invalidations(executor, conns, self.first_unsent..end);
         }
         self.unsent_since = None;
-        let mut is_any_closed = false;
+        let first_outcome = outcomes.len();
+        let may_batch = socket_batch::is_worthwhile(end.saturating_sub(self.first_unsent))
+            && self.shared.is_empty();
+        let mut batch = Batch::new();
         for index in self.first_unsent..end {
             let range = self.replies_of(index);
             let pipeline = &self.pipelines[index];
@@ -41,9 +47,15 @@ impl Round {
             // Publish the count first: a client may query it as soon as it has the reply.
             conn.client.info.commands.store(conn.client.commands, Ordering::Relaxed);
             let replies = ConnReplies { out: &self.out, shared: &self.shared, range };
-            let must_close =
-                !replies.deliver(executor, conn, (pipeline.sent_bytes, pipeline.hold_offset));
-            is_any_closed |= must_close;
+            let mut must_close =
+                !replies.admit(executor, conn, (pipeline.sent_bytes, pipeline.hold_offset));
+            if must_close || replies.range.is_empty() {
+                // There is nothing to send.
+            } else if may_batch && conn.can_send_directly() && !conn.is_in_wait() {
+                batch.push((outcomes.len(), replies.range));
+            } else {
+                must_close = !replies.deliver(executor, conn);
+            }
             if pipeline.buffer > 0 {
                 conn.recycle_query_buffer(std::mem::take(
                     &mut self.query_buffers[pipeline.buffer - 1],
@@ -56,10 +68,13 @@ impl Round {
                 must_close,
             });
         }
+        if !batch.is_empty() {
+            self.send_batch(executor, conns, &batch, outcomes);
+        }
         if end == self.pipelines.len() {
             self.out.clear();
             self.shared.clear();
-            if is_any_closed {
+            if outcomes[first_outcome..].iter().any(|it| it.must_close) {
                 // A huge reply for a closed client must not keep counting as used memory.
                 self.out.shrink_to(OUT_BYTES_SOFT_MAX);
             }
@@ -67,6 +82,29 @@ impl Round {
             self.drop_replies_before(end);
         }
         self.first_unsent = self.first_unsent.max(end);
+    }
+
+    /// Sends ranges of the output with one system call. Each has the index of its outcome.
+    #[inline(never)]
+    fn send_batch(
+        &self,
+        executor: &Executor,
+        conns: &mut ConnTable,
+        batch: &[(usize, Range<usize>)],
+        outcomes: &mut [ConnOutcome],
+    ) {
+        let transfer = |(outcome, range): &(usize, Range<usize>)| {
+            Transfer::send(conns[outcomes[*outcome].token].socket.as_fd(), &self.out[range.clone()])
+        };
+        let mut transfers: Batch<_> = batch.iter().map(transfer).collect();
+        socket_batch::run(executor, &mut transfers);
+        // An error recurs when the rest is sent.
+        let sent: Batch<usize> = transfers.into_iter().map(|it| it.result.unwrap_or(0)).collect();
+        for ((outcome, range), sent) in batch.iter().zip(sent).filter(|(it, sent)| *sent < it.1.len()) {
+            let outcome = &mut outcomes[*outcome];
+            let rest = ConnReplies { out: &self.out, shared: &[], range: range.start + sent..range.end };
+            outcome.must_close = !rest.deliver(executor, &mut conns[outcome.token]);
+        }
     }
 
     /// Sends the replies of a pipeline that still has requests to run, if they are large. A short
@@ -101,7 +139,7 @@ impl Round {
             }
             return;
         }
-        if !replies.deliver(executor, conn, sent_bytes) {
+        if !replies.admit(executor, conn, sent_bytes) || len > 0 && !replies.deliver(executor, conn) {
             conn.client.set_flag(ClientFlags::CLOSE_ASAP, true);
         }
         self.pipelines[running].sent_bytes += len;
@@ -190,12 +228,12 @@ impl ConnReplies<'_> {
         self.range.len() + self.parts().map(|part| part.bytes.len()).sum::<usize>()
     }
 
-    /// Sends the replies, and queues what the socket does not accept. Returns `false` if the
-    /// connection must be closed.
+    /// Checks and counts the replies before they are sent. Returns `false` if the connection must
+    /// be closed instead.
     ///
     /// `sent_bytes` were already sent in this round, and count towards the output limit. The
     /// replies are held until the log is durable up to `hold_offset`.
-    fn deliver(
+    fn admit(
         &self,
         executor: &Executor,
         conn: &mut Conn,
@@ -222,6 +260,12 @@ impl ConnReplies<'_> {
         executor.stats.writes.add(1);
         executor.stats.net_output_bytes.add(len as u64);
         conn.client.info.record_reply_bytes(len);
+        true
+    }
+
+    /// Sends the replies, and queues what the socket does not accept. Returns `false` if the
+    /// connection is lost.
+    fn deliver(&self, executor: &Executor, conn: &mut Conn) -> bool {
         let is_connected = self.send(conn).is_ok();
         conn.update_memory_usage(&executor.server.clients);
         if conn.pending_bytes() > 0 {

@@ -8,6 +8,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 use tsubame_base::protocol::{Args, ParseStatus, ProtocolError, RequestLimits, parse_request};
 use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_base::sys::scratch;
 use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::write_command;
 
@@ -42,6 +43,37 @@ impl Round {
         // Align the next connection's input to a cache line.
         self.input_len = (end + 63) & !63;
         start..end
+    }
+
+    /// Sets `len` bytes of the input buffer aside for a batched read, and returns their range.
+    #[inline]
+    pub(in crate::net) fn reserve_input(&mut self, len: usize) -> Range<usize> {
+        let range = self.commit_input(len);
+        scratch::reserve(&mut self.input, range.end);
+        range
+    }
+
+    pub(in crate::net) fn input_mut(&mut self) -> &mut [u8] {
+        &mut self.input
+    }
+
+    /// Continues a batched read that has filled its `space`, at the end of the input. Returns the
+    /// range of all the bytes. Without room, the connection continues in a later round.
+    #[cold]
+    pub(in crate::net) fn receive_more(
+        &mut self,
+        conn: &mut Conn,
+        space: Range<usize>,
+    ) -> Range<usize> {
+        if conn.read_bytes > self.input_room() {
+            return space;
+        }
+        let (start, len) = (self.input_len, space.len());
+        scratch::reserve(&mut self.input, start + len);
+        self.input.copy_within(space, start);
+        // The connection stays readable after an error, which then recurs.
+        let more = conn.read_into(&mut self.input, start + len, conn.read_bytes - len);
+        self.commit_input(len + more.unwrap_or(0))
     }
 
     /// Adds the requests in a range of the input buffer. An incomplete tail is copied to the

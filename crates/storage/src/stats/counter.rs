@@ -221,6 +221,8 @@ worker_stats! {
     transaction_retries,
     /// Connections passed to another worker.
     migrated_connections,
+    /// Receives and sends that were submitted to io_uring.
+    batched_transfers,
     client_query_buffer_limit_disconnections,
     client_output_buffer_limit_disconnections,
 }

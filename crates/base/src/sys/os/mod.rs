@@ -10,10 +10,10 @@ pub mod portable;
 #[cfg(test)]
 mod tests;
 
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::retry_on_intr;
+use rustix::io::{Errno, retry_on_intr};
 use smallvec::SmallVec;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -39,4 +39,31 @@ pub struct Ready {
     pub writable: bool,
     /// The peer has closed its sending side.
     pub read_closed: bool,
+}
+
+/// One receive or send of a [`SocketRing`].
+#[derive(Debug)]
+pub struct Transfer<'a> {
+    pub socket: BorrowedFd<'a>,
+    pub buffer: TransferBuffer<'a>,
+    /// What `recv` or `send` would have returned.
+    pub result: Result<usize, Errno>,
+}
+
+#[derive(Debug)]
+pub enum TransferBuffer<'a> {
+    Receive(&'a mut [u8]),
+    Send(&'a [u8]),
+}
+
+impl<'a> Transfer<'a> {
+    #[inline]
+    pub fn receive(socket: BorrowedFd<'a>, space: &'a mut [u8]) -> Self {
+        Self { socket, buffer: TransferBuffer::Receive(space), result: Err(Errno::AGAIN) }
+    }
+
+    #[inline]
+    pub fn send(socket: BorrowedFd<'a>, bytes: &'a [u8]) -> Self {
+        Self { socket, buffer: TransferBuffer::Send(bytes), result: Err(Errno::AGAIN) }
+    }
 }

@@ -19,7 +19,7 @@ use rustix::net::{AddressFamily, SendFlags, SocketType};
 use rustix::process::{Signal, getpid, getppid, kill_process};
 use rustix::time::ClockId;
 
-use super::Ready;
+use super::{Ready, Transfer};
 use crate::sys::allocator;
 
 pub const MULTIPLEXING_API: &str = "mio";
@@ -208,6 +208,19 @@ pub fn arguments_len() -> Option<usize> {
 
 pub fn overwrite_arguments(_bytes: &[u8]) -> io::Result<()> {
     Err(unsupported())
+}
+
+/// Has no values.
+pub enum SocketRing {}
+
+impl SocketRing {
+    pub fn new() -> io::Result<Self> {
+        Err(unsupported())
+    }
+
+    pub fn run(&mut self, _transfers: &mut [Transfer<'_>]) {
+        match *self {}
+    }
 }
 
 fn unsupported() -> io::Error {

@@ -5,6 +5,7 @@ mod files;
 mod memory;
 mod net;
 mod process;
+mod socket_ring;
 mod threads;
 mod timer;
 
@@ -13,5 +14,6 @@ pub use files::*;
 pub use memory::*;
 pub use net::*;
 pub use process::*;
+pub use socket_ring::*;
 pub use threads::*;
 pub use timer::*;
