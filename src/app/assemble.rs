@@ -68,6 +68,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
     if let Some(cluster) = &cluster {
         store.pending_deletion = cluster.pending_deletion();
     }
+    let active_count = if config.connection_migration.get() { 1 } else { threads };
     Ok(Server {
         engine: Engine {
             store,
@@ -77,7 +78,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             next_wait_number: AtomicU64::new(0),
         },
         workers: Workers {
-            active: AtomicUsize::new(threads),
+            active: AtomicUsize::new(active_count),
             mailboxes: registries().map(mailbox).collect::<Result<_, _>>()?,
             inputs: registries().map(input).collect::<Result<_, _>>()?,
             handovers: Handovers::default(),

@@ -49,7 +49,8 @@ pub(super) fn send_queued(executor: &Executor, conns: &mut ConnTable, tokens: &[
     if !is_worthwhile(tokens.len()) {
         return;
     }
-    let has_output = |token: &usize| conns.get(*token).is_some_and(|it| it.batched_output().is_some());
+    let has_output =
+        |token: &usize| conns.get(*token).is_some_and(|it| it.batched_output().is_some());
     let mut tokens: Batch<usize> = tokens.iter().copied().filter(has_output).collect();
     // A list can name a closed connection, and again the one that has inherited its token.
     tokens.sort_unstable();

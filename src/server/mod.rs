@@ -84,7 +84,7 @@ pub use maintenance::{Maintenance, NextPass, ShardPasses};
 pub use memory_limits::{CHECKED_VALUE_BYTES_MIN, LimitState};
 pub use memory_monitor::MemoryMonitor;
 pub use pause::{PauseKind, PausePurpose, PauseState};
-pub use placement::{Affinity, ConnLoad, Placement};
+pub use placement::{Affinity, ConnLoad, Placement, WorkerLoad};
 pub use services::{LogSink, Services};
 pub use status::{NodeStatus, RejectReason};
 pub use watchdog::Watchdog;

@@ -171,6 +171,13 @@ impl Scripting {
         }
     }
 
+    /// Drops the interpreters of this worker, which is not going to run scripts for a while.
+    pub fn release(&self, worker: usize) {
+        let first = worker * EXECUTORS_PER_WORKER;
+        INTERPRETERS.with(|pool| pool.maintain(&self.interpreter_bytes[first..], |_| None));
+        ENGINES.with(|pool| pool.maintain(&self.engine_bytes[first..], |_| None));
+    }
+
     /// Updates the memory usage of this worker's function interpreters after the libraries changed,
     /// and drops those that were flushed.
     pub fn on_libraries_changed(&self, worker: usize) {

@@ -25,12 +25,34 @@ const STALLED_US: u64 = 5_000;
 impl EventLoop {
     /// Replaces the registered listeners with the server's current ones.
     pub(super) fn listen(&mut self) -> io::Result<()> {
-        for listener in self.listeners.drain(..) {
-            listener.deregister(self.poll.registry())?;
-        }
+        self.register_listeners(false)?;
         self.listeners = self.executor.server.network.listeners.all();
+        self.register_listeners(self.should_listen())
+    }
+
+    /// The first worker that is not active listens too, in case that the active ones are stalled.
+    pub(super) fn should_listen(&self) -> bool {
+        self.executor.worker_id <= self.executor.server.workers.active_count()
+    }
+
+    pub(super) fn set_listening(&mut self, is_listening: bool) {
+        if let Err(error) = self.register_listeners(is_listening) {
+            tracing::warn!("Failed to update the registration of a listener: {error}");
+        }
+    }
+
+    fn register_listeners(&mut self, is_listening: bool) -> io::Result<()> {
+        if std::mem::replace(&mut self.is_listening, is_listening) == is_listening {
+            return Ok(());
+        }
         for (index, listener) in self.listeners.iter().enumerate() {
-            listener.register(self.poll.registry(), Token(FIRST_LISTENER_TOKEN + index))?;
+            if is_listening {
+                listener.register(self.poll.registry(), Token(FIRST_LISTENER_TOKEN + index))?;
+            } else {
+                listener.deregister(self.poll.registry())?;
+                // The event of a new connection may have gone to this worker alone.
+                self.pending_listeners.push(index);
+            }
         }
         Ok(())
     }
@@ -69,8 +91,8 @@ impl EventLoop {
         self.pending_listeners.push(index);
     }
 
-    /// Assigns a new connection to the less loaded of two random workers. A stalled candidate is
-    /// replaced by this worker.
+    /// Assigns a new connection to the less loaded of two random active workers. A stalled
+    /// candidate is replaced by this worker.
     fn assign_to_worker(&mut self, mut socket: Socket) {
         let server = self.executor.server.clone();
         let is_over_limit = !server.clients.try_reserve(server.config.maxclients.get() as usize);
@@ -94,7 +116,7 @@ impl EventLoop {
         let load = |worker: usize| server.workers.conn_counts[worker].load(Ordering::Relaxed);
         let mut rng = rand::rng();
         let mut pick = || {
-            let worker = rng.random_range(0..server.worker_count());
+            let worker = rng.random_range(0..server.workers.active_count());
             if self.is_stalled(worker, STALLED_US) { self.executor.worker_id } else { worker }
         };
         let (a, b) = (pick(), pick());
@@ -104,6 +126,8 @@ impl EventLoop {
             self.register_conn(socket, None);
         } else {
             server.hand_over(worker, Message::Accepted(socket));
+            // Until the next tick, a busy worker accepts for itself, which saves two wake-ups.
+            self.set_listening(self.is_active());
         }
     }
 

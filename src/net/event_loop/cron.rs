@@ -39,6 +39,7 @@ impl EventLoop {
         }
         self.next_tick_ms = now + 1000 / hz;
         self.pending_listeners.append(&mut self.failed_listeners);
+        self.set_listening(self.should_listen());
         self.send_replies_before_waits();
         if self.executor.server.debug.cron_paused.load(Ordering::Relaxed) {
             return;
@@ -80,6 +81,10 @@ impl EventLoop {
             let server = &self.executor.server;
             server.memory.monitor.tick(server, is_new_second);
         }
+        if !self.is_active() {
+            self.include_idle_conns();
+        }
+        self.park_if_unused();
     }
 
     /// Advances a pending shutdown. A signal waits for suspended transactions; a script that has

@@ -134,7 +134,12 @@ impl EventLoop {
         if has_waited_for_log {
             let executor = &self.executor;
             let micros = executor.micros(executor.ticks().saturating_sub(since));
-            executor.server.record_reply_wait(executor.worker_id, last_kind, micros, executor.now_ms);
+            executor.server.record_reply_wait(
+                executor.worker_id,
+                last_kind,
+                micros,
+                executor.now_ms,
+            );
         }
         true
     }

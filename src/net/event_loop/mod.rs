@@ -10,7 +10,7 @@
 //!   ([`log_waiters`]),
 //! - reads from tiered storage ([`cold_reads`]),
 //! - periodic maintenance ([`cron`]) and background tasks ([`background`]),
-//! - the migration of connections to other workers ([`rebalance`]),
+//! - the migration of connections to other workers ([`rebalance`], [`parking`]),
 //! - suspended scripts and transactions ([`scheduler`]).
 
 mod accept;
@@ -22,6 +22,7 @@ mod handshake;
 mod input;
 mod log_waiters;
 mod over_limit;
+mod parking;
 mod publish_fence;
 mod pushes;
 mod read_ahead;
@@ -44,6 +45,7 @@ use tsubame_transport::socket::Listener;
 use self::background::BackgroundTasks;
 use self::cold_reads::{ColdReader, READS};
 use self::input::Received;
+use self::parking::Parking;
 use self::publish_fence::Fences;
 use self::pushes::Pushes;
 use self::rebalance::Rebalancer;
@@ -70,6 +72,8 @@ const EVENTS_MAX: usize = 512;
 
 /// How soon a background task, or eviction, is retried after it made no progress.
 const TASK_RETRY_MS: u64 = 1;
+
+const PARKED_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The event loop of one worker, with the connections that it owns.
 pub struct EventLoop {
@@ -109,6 +113,8 @@ pub struct EventLoop {
     fences: Fences,
     pushes: Pushes,
     listeners: Vec<Arc<Listener>>,
+    /// The listeners are registered with the poll.
+    is_listening: bool,
     /// Listeners that may have more connections to accept.
     pending_listeners: Vec<usize>,
     /// Listeners whose last `accept` failed. The next cron tick retries them.
@@ -116,6 +122,7 @@ pub struct EventLoop {
     next_accept_warning_ms: u64,
     scheduler: Scheduler,
     rebalancer: Rebalancer,
+    parking: Parking,
     next_tick_ms: u64,
     /// The token at which the client cron continues.
     client_cron_cursor: usize,
@@ -167,11 +174,13 @@ impl EventLoop {
             fences: Fences::default(),
             pushes: Pushes::default(),
             listeners: Vec::new(),
+            is_listening: false,
             pending_listeners: Vec::new(),
             failed_listeners: Vec::new(),
             next_accept_warning_ms: 0,
             scheduler,
             rebalancer: Rebalancer::default(),
+            parking: Parking::default(),
             next_tick_ms: 0,
             client_cron_cursor: 0,
             next_second_ms: 0,
@@ -235,6 +244,9 @@ impl EventLoop {
             };
             self.wait(&mut readiness, timeout)?;
             self.awaits_barrier = false;
+            if self.parking == Parking::Parked {
+                self.parking = Parking::Used;
+            }
             self.executor.server.workers.mailboxes[self.executor.worker_id].mark_awake();
             self.executor.stats.loops.add(1);
             let (start, commands) =
@@ -364,6 +376,9 @@ impl EventLoop {
 
     /// Returns how long the worker may sleep after an iteration that took `elapsed`.
     fn poll_timeout(&self, elapsed: Duration) -> Duration {
+        if self.parking == Parking::Parked {
+            return PARKED_TIMEOUT;
+        }
         let timer = self.timers.peek().map_or(u64::MAX, |Reverse((at, ..))| *at);
         let now = self.executor.now_ms + elapsed.as_millis() as u64;
         let must_poll =

@@ -4,19 +4,30 @@
 //! `docs/internals/connection-migration.md`.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use mio::Token;
+use rustix::time::{ClockId, clock_gettime};
 use tsubame_base::sys::{CapacityCheck, fault_injection};
 
 use super::EventLoop;
 use crate::dispatch::Executor;
 use crate::net::conn::{Conn, ConnState, Usage};
-use crate::server::ConnLoad;
 use crate::server::command::WaitReason;
+use crate::server::{ConnLoad, Server, WorkerLoad};
 use crate::session::{ClientFlags, ConnId, Message};
 
 /// The length of a measurement interval.
-const INTERVAL_US: u64 = 20_000;
+const INTERVAL_US: u64 = 5000;
+
+/// A worker has long work if suspended transactions take this part of an interval.
+const LONG_WORK_LOAD: f64 = 0.1;
+
+/// Below this load, the CPU time is not worth its system call.
+const CPU_TIME_LOAD_MIN: f64 = 0.25;
+
+/// The number of idle connections that an inactive worker passes on in one cron tick.
+const IDLE_MOVES_MAX: usize = 256;
 
 /// A worker whose current loop iteration has taken longer than this is no target for migration.
 /// Saturated workers have iterations of many milliseconds.
@@ -29,14 +40,24 @@ pub(super) struct Rebalancer {
     active: Vec<usize>,
     /// The time that the worker has spent on rounds in this interval.
     pub(super) round_ticks: u64,
-    /// The tick at which this interval started.
-    started_at: u64,
-    /// The result of [`busy_ticks`] at that time.
-    busy_ticks: u64,
+    /// The time that it has spent on suspended transactions.
+    pub(super) long_ticks: u64,
+    start: Counters,
+    /// The CPU time of the thread at the start of the interval, if it was busy then.
+    cpu_time: Option<Duration>,
     /// Connections that migrate as soon as they can, with their target workers.
     pending: Vec<(ConnId, usize)>,
     /// The result of the last interval. It is a field only to reuse its allocation.
     loads: Vec<ConnLoad>,
+}
+
+/// The counters of a worker at the start or the end of an interval.
+#[derive(Debug, Default, Clone, Copy)]
+struct Counters {
+    ticks: u64,
+    awake_ticks: u64,
+    task_ticks: u64,
+    iterations: u64,
 }
 
 impl Rebalancer {
@@ -62,7 +83,7 @@ impl EventLoop {
     /// Plans migrations at the end of an interval, and carries out those that are possible. Must be
     /// called between rounds. `now` is the current tick.
     pub(super) fn rebalance(&mut self, now: u64) {
-        if self.executor.micros(now.saturating_sub(self.rebalancer.started_at)) >= INTERVAL_US {
+        if self.executor.micros(now.saturating_sub(self.rebalancer.start.ticks)) >= INTERVAL_US {
             self.plan_migrations(now);
         }
         if !self.rebalancer.pending.is_empty() {
@@ -75,6 +96,10 @@ impl EventLoop {
     /// Takes over a connection from another worker.
     pub(super) fn adopt(&mut self, mut conn: Box<Conn>) {
         conn.client.conn = conn.client.info.conn();
+        if self.conns.len() == 0 {
+            // The time that this worker has slept says nothing about its new load.
+            self.measure_worker(self.executor.ticks());
+        }
         // Input that has arrived on the way is read in this iteration, which a publish fence relies on.
         conn.readable = true;
         let token = Token(self.conns.vacant_token());
@@ -89,30 +114,67 @@ impl EventLoop {
         }
     }
 
+    /// Lets the next plan of an inactive worker include some of its idle connections.
+    pub(super) fn include_idle_conns(&mut self) {
+        let is_idle = |conn: &Conn| conn.usage.rounds == 0 && can_migrate(conn);
+        let idle = self.conns.iter().filter(|(_, it)| is_idle(it) && !it.client.info.is_pinned());
+        for token in idle.map(|(token, _)| token).take(IDLE_MOVES_MAX).collect::<Vec<_>>() {
+            self.rebalancer.record_round(token, &mut self.conns[token].usage);
+        }
+    }
+
     #[cold]
     fn plan_migrations(&mut self, now: u64) {
-        let busy = busy_ticks(&self.executor, now);
-        let busy_before = std::mem::replace(&mut self.rebalancer.busy_ticks, busy);
-        let interval = (now - std::mem::replace(&mut self.rebalancer.started_at, now)) as f64;
+        let interval = (now - self.rebalancer.start.ticks) as f64;
+        let load = self.measure_worker(now);
         self.measure_conns(interval);
         let (server, worker) = (&self.executor.server, self.executor.worker_id);
         self.rebalancer.pending.clear();
         if !server.config.connection_migration.get() || server.worker_count() == 1 {
-            return;
+            return set_active_count(server, server.worker_count());
         }
-        let load = (busy.saturating_sub(busy_before) as f64 / interval).min(1.0);
         // A worker never sleeps on a lock. It plans again after the next interval.
         let Some(mut placement) = server.workers.placement.try_lock() else { return };
         let mut conns = std::mem::take(&mut self.rebalancer.loads);
         let is_available = |other| !self.is_stalled(other, STALLED_US);
         let mut moves =
             placement.plan((worker, load), &mut conns, self.executor.now_ms, is_available);
+        set_active_count(server, placement.active_count());
         drop(placement);
         let other = (worker + rand::random_range(1..server.worker_count())) % server.worker_count();
         moves.extend(conns.iter().filter(|_| fault_injection::fires()).map(|it| (it.token, other)));
         let with_id = |(token, to): (usize, usize)| (self.conns[token].client.conn, to);
         self.rebalancer.pending.extend(moves.into_iter().map(with_id));
         self.rebalancer.loads = conns;
+    }
+
+    /// Returns the load of this worker in the interval that ends at the tick `now`, and starts the
+    /// next one. Background tasks do not count, because they yield to clients.
+    fn measure_worker(&mut self, now: u64) -> WorkerLoad {
+        let Self { executor, rebalancer, .. } = self;
+        let end = Counters::of(executor, now);
+        let start = std::mem::replace(&mut rebalancer.start, end);
+        let interval_ticks = now.saturating_sub(start.ticks).max(1);
+        let load = |ticks: u64| (ticks as f64 / interval_ticks as f64).min(1.0);
+        let awake_ticks = end.awake_ticks.saturating_sub(start.awake_ticks);
+        let task_ticks = end.task_ticks.saturating_sub(start.task_ticks);
+        let busy = load(awake_ticks.saturating_sub(task_ticks));
+        let cpu_time = (busy >= CPU_TIME_LOAD_MIN).then(thread_cpu_time);
+        let cpu = match std::mem::replace(&mut rebalancer.cpu_time, cpu_time).zip(cpu_time) {
+            Some((before, after)) => {
+                let share =
+                    (after - before).as_nanos() as f64 / executor.nanos(interval_ticks) as f64;
+                (share - load(task_ticks)).clamp(0.0, busy)
+            }
+            None => busy,
+        };
+        let iterations = end.iterations.saturating_sub(start.iterations).max(1);
+        WorkerLoad {
+            busy,
+            cpu,
+            iteration_us: executor.micros(awake_ticks / iterations),
+            has_long_work: load(std::mem::take(&mut rebalancer.long_ticks)) >= LONG_WORK_LOAD,
+        }
     }
 
     /// Computes the loads of the active connections that may migrate, and resets the measurements.
@@ -162,11 +224,29 @@ impl EventLoop {
     }
 }
 
-/// Returns the time that the worker has been awake until the tick `now`, except for background
-/// tasks, which yield to clients.
-fn busy_ticks(Executor { stats, .. }: &Executor, now: u64) -> u64 {
-    let awake = stats.loop_ticks.get() + now.saturating_sub(stats.busy_since.get());
-    awake.saturating_sub(stats.task_ticks.get())
+impl Counters {
+    fn of(Executor { stats, .. }: &Executor, now: u64) -> Self {
+        Self {
+            ticks: now,
+            awake_ticks: stats.loop_ticks.get() + now.saturating_sub(stats.busy_since.get()),
+            task_ticks: stats.task_ticks.get(),
+            iterations: stats.loops.get(),
+        }
+    }
+}
+
+fn set_active_count(server: &Server, count: usize) {
+    let previous = server.workers.active_count();
+    if count != previous {
+        server.workers.active.store(count, Ordering::Relaxed);
+        // The new workers start their cron, and the next one starts to listen.
+        (previous..server.worker_count().min(count + 1))
+            .for_each(|it| server.post(it, Message::Retry));
+    }
+}
+
+fn thread_cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().expect("a CPU time is not negative")
 }
 
 /// Returns `true` if no command or reply of the connection is in progress, so that nothing but its

@@ -316,6 +316,7 @@ impl EventLoop {
             let Some(duration_us) = budget_us.checked_sub(used_us) else { break };
             self.resume_transaction(id, TimeSlice { started_at: now, duration_us });
         }
+        self.rebalancer.long_ticks += self.executor.ticks().saturating_sub(started_at);
     }
 
     /// Returns the longest time for which suspended transactions may delay the event loop. This is

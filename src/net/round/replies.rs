@@ -100,9 +100,12 @@ impl Round {
         socket_batch::run(executor, &mut transfers);
         // An error recurs when the rest is sent.
         let sent: Batch<usize> = transfers.into_iter().map(|it| it.result.unwrap_or(0)).collect();
-        for ((outcome, range), sent) in batch.iter().zip(sent).filter(|(it, sent)| *sent < it.1.len()) {
+        for ((outcome, range), sent) in
+            batch.iter().zip(sent).filter(|(it, sent)| *sent < it.1.len())
+        {
             let outcome = &mut outcomes[*outcome];
-            let rest = ConnReplies { out: &self.out, shared: &[], range: range.start + sent..range.end };
+            let rest =
+                ConnReplies { out: &self.out, shared: &[], range: range.start + sent..range.end };
             outcome.must_close = !rest.deliver(executor, &mut conns[outcome.token]);
         }
     }
@@ -139,7 +142,8 @@ impl Round {
             }
             return;
         }
-        if !replies.admit(executor, conn, sent_bytes) || len > 0 && !replies.deliver(executor, conn) {
+        if !replies.admit(executor, conn, sent_bytes) || len > 0 && !replies.deliver(executor, conn)
+        {
             conn.client.set_flag(ClientFlags::CLOSE_ASAP, true);
         }
         self.pipelines[running].sent_bytes += len;

@@ -52,7 +52,8 @@ impl Round {
         let Some(excluded_flags) = restrictions.excluded_flags() else { return 0 };
         let is_replica = restrictions.contains(Restrictions::REPLICA);
         let is_single_worker = executor.store().shards.is_single();
-        let mut max = if is_single_worker { WINDOW_MAX } else { MULTI_WORKER_WINDOW_MAX };
+        let is_alone = executor.server.workers.active_count() == 1;
+        let mut max = if is_alone { WINDOW_MAX } else { MULTI_WORKER_WINDOW_MAX };
         if executor.server.config.database_limits.is_set() {
             max = self.limit_window(executor, conns, first, max);
         }

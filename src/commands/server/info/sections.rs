@@ -218,12 +218,13 @@ pub(super) fn persistence(out: &mut InfoWriter<'_>) {
 pub(super) fn threads(out: &mut InfoWriter<'_>) {
     out.section("Threads");
     out.field("threads", out.server.worker_count());
+    out.field("active_threads", out.server.workers.active_count());
     for (id, worker) in out.server.workers.stats.iter().enumerate() {
         let busy = out.server.clock.delta_as_nanos(0, worker.busy_ticks.get()) / 1000;
         let line = format!(
             "connections={},commands={},rounds={},busy_usec={busy},lock_windows={},\
              lock_contended={},parked={},barrier_acquisitions={},transaction_retries={},\
-             migrated_connections={}",
+             migrated_connections={},batched_transfers={}",
             out.server.workers.conn_counts[id].load(Relaxed),
             worker.commands_processed.get(),
             worker.loops.get(),
@@ -233,6 +234,7 @@ pub(super) fn threads(out: &mut InfoWriter<'_>) {
             worker.barrier_acquisitions.get(),
             worker.transaction_retries.get(),
             worker.migrated_connections.get(),
+            worker.batched_transfers.get(),
         );
         out.field(format!("thread_{id}"), line);
     }

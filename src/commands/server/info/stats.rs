@@ -103,10 +103,11 @@ pub(super) fn stats(out: &mut InfoWriter<'_>) {
     out.field("eventloop_cycles", total(|s| &s.loops));
     out.field("eventloop_duration_sum", micros(total(|s| &s.loop_ticks)));
     out.field("eventloop_duration_cmd_sum", micros(total(|s| &s.busy_ticks)));
-    // Averaged over the workers, to be comparable with the single event loop of Valkey and Redis.
-    let rounds = rate(RateMetric::LoopIterations) / server.worker_count() as u64;
+    // Averaged over the active workers, to be comparable with the single event loop of Valkey.
+    let active_count = server.workers.active_count() as u64;
+    let rounds = rate(RateMetric::LoopIterations) / active_count;
     out.field("instantaneous_eventloop_cycles_per_sec", rounds);
-    let busy_us = rate(RateMetric::BusyMicros) / server.worker_count() as u64;
+    let busy_us = rate(RateMetric::BusyMicros) / active_count;
     let per_round = busy_us.checked_div(rounds).unwrap_or(0);
     out.field("instantaneous_eventloop_duration_usec", per_round);
     let denied = |select| server.users.log.count(select);

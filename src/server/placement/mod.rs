@@ -2,13 +2,18 @@
 //!
 //! This module only computes moves from measurements. The event loop measures and moves.
 
+mod active;
+
 use std::collections::BTreeMap;
 
 use tsubame_base::CompactSort;
 
+pub use self::active::WorkerLoad;
+use self::active::{ActiveWorkers, Totals};
+
 /// A worker with a lower load does not migrate connections.
 const LOAD_MIN: f64 = 0.01;
-/// A worker with at least this load passes connections to a less loaded one.
+/// A worker with at least this load passes connections to a less loaded one, or to a new one.
 const OVERLOAD: f64 = 0.9;
 /// The difference between two loads from which rebalancing starts.
 const IMBALANCE_MIN: f64 = 0.3;
@@ -45,10 +50,12 @@ pub struct ConnLoad {
     pub io_load: f64,
 }
 
-/// The loads of all workers, and the workers on which the connections of hot shards gather.
+/// The loads of all workers, which of them are active, and the workers on which the connections of
+/// hot shards gather.
 #[derive(Debug)]
 pub struct Placement {
     loads: Box<[LoadReport]>,
+    active: ActiveWorkers,
     /// By shard: the worker that serves its group, and the time of its last claim.
     owners: BTreeMap<u16, (usize, u64)>,
 }
@@ -56,6 +63,7 @@ pub struct Placement {
 #[derive(Debug, Default, Clone, Copy)]
 struct LoadReport {
     load: f64,
+    cpu: f64,
     at_ms: u64,
 }
 
@@ -87,26 +95,49 @@ impl Affinity {
 
 impl Placement {
     pub fn new(worker_count: usize) -> Self {
-        Self { loads: vec![LoadReport::default(); worker_count].into(), owners: BTreeMap::new() }
+        Self {
+            loads: vec![LoadReport::default(); worker_count].into(),
+            active: ActiveWorkers::new(worker_count),
+            owners: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the number of active workers. They have the lowest IDs.
+    pub fn active_count(&self) -> usize {
+        self.active.count()
     }
 
     /// Records the `load` of `worker`, and returns the connections that it should migrate, as pairs
     /// of token and target worker. `is_available` is `false` for a stalled worker.
     pub fn plan(
         &mut self,
-        (worker, load): (usize, f64),
+        (worker, load): (usize, WorkerLoad),
         conns: &mut [ConnLoad],
         now_ms: u64,
         is_available: impl Fn(usize) -> bool,
     ) -> Vec<(usize, usize)> {
-        self.loads[worker] = LoadReport { load, at_ms: now_ms };
+        self.loads[worker] = LoadReport { load: load.busy, cpu: load.cpu, at_ms: now_ms };
+        let totals = self.totals(now_ms);
+        self.active.update(load, totals, now_ms);
+        let active_count = self.active.count();
+        let is_available = |id| id != worker && id < active_count && is_available(id);
         let mut moves = Vec::new();
-        if load < LOAD_MIN {
+        if worker >= active_count {
+            for conn in conns.chunks(1) {
+                let Some(target) = self.least_loaded(now_ms, is_available) else { break };
+                self.assign(&Unit::new(None, conn), (worker, target), now_ms, &mut moves);
+            }
+            return moves;
+        } else if load.busy < LOAD_MIN {
+            return moves;
+        }
+        let is_overloaded = load.busy >= OVERLOAD || load.has_long_work;
+        if active_count == 1 && !is_overloaded {
             return moves;
         }
         conns.compact_sort_by_key(|conn| conn.affinity);
         // Only an overloaded worker collects units, so that the others allocate nothing.
-        let mut units = (load >= OVERLOAD).then(Vec::new);
+        let mut units = is_overloaded.then(Vec::new);
         for group in conns.chunk_by(|a, b| a.affinity == b.affinity) {
             let singles = group.chunks(1).map(|conn| Unit::new(None, conn));
             let Some(shard) = group[0].affinity else {
@@ -117,11 +148,12 @@ impl Placement {
             };
             let unit = Unit::new(Some(shard), group);
             let share = group.iter().map(|conn| conn.command_load).sum::<f64>() / unit.load;
-            let owner =
-                self.owners.get(&shard).filter(|(_, at)| at.abs_diff(now_ms) <= CLAIM_VALID_MS);
+            let owner = self.owners.get(&shard).filter(|(owner, at_ms)| {
+                *owner < active_count && at_ms.abs_diff(now_ms) <= CLAIM_VALID_MS
+            });
             let owner = owner.map_or(worker, |(owner, _)| *owner);
             let fits = self.load(owner, now_ms) + unit.load < OVERLOAD;
-            if owner != worker && is_available(owner) && (fits || share >= GATHER_COMMAND_SHARE) {
+            if is_available(owner) && (fits || share >= GATHER_COMMAND_SHARE) {
                 self.assign(&unit, (worker, owner), now_ms, &mut moves);
                 continue;
             }
@@ -134,13 +166,32 @@ impl Placement {
                 None => {}
             }
         }
-        let Some(units) = units else { return moves };
-        let others = (0..self.loads.len()).filter(|id| *id != worker && is_available(*id));
-        let target = others.min_by(|a, b| self.load(*a, now_ms).total_cmp(&self.load(*b, now_ms)));
+        let remaining = self.load(worker, now_ms);
+        let is_still_overloaded = remaining >= OVERLOAD || load.has_long_work;
+        let Some(units) = units.filter(|_| is_still_overloaded) else { return moves };
+        let can_take_over = |target_load: f64| {
+            let gap = remaining - target_load;
+            gap >= IMBALANCE_MIN && units.iter().any(|unit| unit.narrows(gap))
+        };
+        let target = match self.least_loaded(now_ms, is_available) {
+            Some(target) if can_take_over(self.load(target, now_ms)) => Some(target),
+            _ if can_take_over(0.0) => self.active.grow(load, totals, now_ms),
+            _ => None,
+        };
         if let Some(target) = target {
             self.rebalance(units, (worker, target), now_ms, &mut moves);
         }
         moves
+    }
+
+    fn least_loaded(&self, now_ms: u64, is_available: impl Fn(usize) -> bool) -> Option<usize> {
+        let available = (0..self.active.count()).filter(|id| is_available(*id));
+        available.min_by(|a, b| self.load(*a, now_ms).total_cmp(&self.load(*b, now_ms)))
+    }
+
+    fn totals(&self, now_ms: u64) -> Totals {
+        let reports = || self.loads.iter().filter(|it| it.is_valid(now_ms));
+        Totals { busy: reports().map(|it| it.load).sum(), cpu: reports().map(|it| it.cpu).sum() }
     }
 
     /// Moves units from an overloaded worker to `to`, as long as that evens out their loads.
@@ -152,13 +203,9 @@ impl Placement {
         moves: &mut Vec<(usize, usize)>,
     ) {
         let gap = |this: &Self| this.load(from, now_ms) - this.load(to, now_ms);
-        if self.load(from, now_ms) < OVERLOAD || gap(self) < IMBALANCE_MIN {
-            return;
-        }
         units.compact_sort_by(|a, b| b.load.total_cmp(&a.load));
         for unit in units {
-            // Moving a unit as large as the gap would only swap the two loads.
-            if unit.load <= 0.75 * gap(self) {
+            if unit.narrows(gap(self)) {
                 self.owners.extend(unit.shard.map(|shard| (shard, (to, now_ms))));
                 self.assign(&unit, (from, to), now_ms, moves);
             }
@@ -174,13 +221,23 @@ impl Placement {
         moves: &mut Vec<(usize, usize)>,
     ) {
         self.loads[from].load -= unit.load;
-        self.loads[to] = LoadReport { load: self.load(to, now_ms) + unit.load, at_ms: now_ms };
+        let target = &mut self.loads[to];
+        if !target.is_valid(now_ms) {
+            *target = LoadReport { at_ms: now_ms, ..LoadReport::default() };
+        }
+        target.load += unit.load;
         moves.extend(unit.conns.iter().map(|conn| (conn.token, to)));
     }
 
     fn load(&self, worker: usize, now_ms: u64) -> f64 {
-        let LoadReport { load, at_ms } = self.loads[worker];
-        if at_ms.abs_diff(now_ms) <= LOAD_VALID_MS { load } else { 0.0 }
+        let report = self.loads[worker];
+        if report.is_valid(now_ms) { report.load } else { 0.0 }
+    }
+}
+
+impl LoadReport {
+    fn is_valid(&self, now_ms: u64) -> bool {
+        self.at_ms.abs_diff(now_ms) <= LOAD_VALID_MS
     }
 }
 
@@ -188,6 +245,11 @@ impl<'a> Unit<'a> {
     fn new(shard: Option<u16>, conns: &'a [ConnLoad]) -> Self {
         let load = conns.iter().map(|conn| conn.command_load + conn.io_load).sum();
         Self { shard, conns, load }
+    }
+
+    /// Moving a unit as large as the gap between two loads would only swap them.
+    fn narrows(&self, gap: f64) -> bool {
+        self.load <= 0.75 * gap
     }
 }
 
@@ -207,11 +269,23 @@ mod tests {
             .collect()
     }
 
+    fn busy(busy: f64) -> WorkerLoad {
+        WorkerLoad { busy, cpu: busy, ..WorkerLoad::default() }
+    }
+
+    /// Returns a placement whose workers are all active.
+    fn all_active(worker_count: usize) -> Placement {
+        let mut placement = Placement::new(worker_count);
+        let long_work = WorkerLoad { has_long_work: true, ..busy(1.0) };
+        while placement.active.grow(long_work, Totals::default(), NOW).is_some() {}
+        placement
+    }
+
     /// Returns the targets of the planned moves.
     fn plan(placement: &mut Placement, worker: usize, conns: &[ConnLoad]) -> Vec<usize> {
         let load = conns.iter().map(|conn| conn.command_load + conn.io_load).sum();
         placement
-            .plan((worker, load), &mut conns.to_vec(), NOW, |_| true)
+            .plan((worker, busy(load)), &mut conns.to_vec(), NOW, |_| true)
             .iter()
             .map(|it| it.1)
             .collect()
@@ -232,7 +306,7 @@ mod tests {
 
     #[test]
     fn connections_of_a_hot_shard_gather_and_stay_on_a_saturated_worker() {
-        let placement = &mut Placement::new(3);
+        let placement = &mut all_active(3);
         assert_eq!(plan(placement, 1, &conns(2, Some(7), 0.9, 0.8)), [0; 0]);
         assert_eq!(plan(placement, 0, &conns(2, Some(7), 0.5, 0.8)), [1, 1]);
         assert_eq!(plan(placement, 2, &conns(1, Some(7), 0.5, 0.8)), [1]);
@@ -241,7 +315,7 @@ mod tests {
 
     #[test]
     fn group_that_mostly_does_io_gathers_only_if_it_fits() {
-        let placement = &mut Placement::new(2);
+        let placement = &mut all_active(2);
         assert_eq!(plan(placement, 0, &conns(10, Some(7), 1.0, 0.1)), [1; 5]);
         assert_eq!(plan(placement, 1, &conns(5, Some(7), 0.5, 0.1)), [0; 0]);
         assert_eq!(plan(placement, 1, &conns(5, Some(7), 0.3, 0.1)), [0; 5]);
@@ -249,7 +323,7 @@ mod tests {
 
     #[test]
     fn two_hot_shards_end_up_on_different_workers() {
-        let placement = &mut Placement::new(2);
+        let placement = &mut all_active(2);
         let both = [conns(3, Some(1), 0.55, 0.9), conns(2, Some(2), 0.45, 0.9)].concat();
         assert_eq!(plan(placement, 0, &both), [1; 3]);
         let both = [conns(3, Some(1), 0.3, 0.9), conns(2, Some(2), 0.3, 0.9)].concat();
@@ -258,18 +332,41 @@ mod tests {
 
     #[test]
     fn similar_or_low_loads_are_not_rebalanced() {
-        let placement = &mut Placement::new(2);
+        let placement = &mut all_active(2);
         assert_eq!(plan(placement, 0, &conns(10, None, 0.75, 0.5)), [0; 0]);
         assert_eq!(plan(placement, 1, &conns(10, None, 1.0, 0.5)), [0; 0]);
     }
 
     #[test]
     fn claim_expires_and_an_unavailable_worker_gets_nothing() {
-        let (placement, mut group) = (&mut Placement::new(2), conns(2, Some(7), 0.5, 0.8));
+        let (placement, mut group) = (&mut all_active(2), conns(2, Some(7), 0.5, 0.8));
         plan(placement, 0, &group);
-        assert_eq!(placement.plan((1, 0.5), &mut group, NOW, |_| false), []);
+        assert_eq!(placement.plan((1, busy(0.5)), &mut group, NOW, |_| false), []);
         let later = NOW + 2 * CLAIM_VALID_MS;
-        assert_eq!(placement.plan((1, 0.5), &mut group, later, |_| true), []);
-        assert_eq!(placement.plan((1, 1.0), &mut conns(4, None, 1.0, 0.5), later, |_| false), []);
+        assert_eq!(placement.plan((1, busy(0.5)), &mut group, later, |_| true), []);
+        assert_eq!(
+            placement.plan((1, busy(1.0)), &mut conns(4, None, 1.0, 0.5), later, |_| false),
+            []
+        );
+    }
+
+    #[test]
+    fn overloaded_worker_gets_a_second_one_only_if_it_can_share_its_load() {
+        for (conns, moved) in [
+            (conns(10, None, 0.8, 0.5), 0),
+            (conns(1, None, 1.0, 0.5), 0),
+            (conns(10, Some(7), 1.0, 0.8), 0),
+            (conns(10, None, 1.0, 0.5), 5),
+        ] {
+            let placement = &mut Placement::new(8);
+            assert_eq!(plan(placement, 0, &conns), vec![1; moved]);
+            assert_eq!(placement.active_count(), if moved > 0 { 2 } else { 1 });
+        }
+    }
+
+    #[test]
+    fn inactive_worker_passes_on_all_its_connections() {
+        let placement = &mut Placement::new(8);
+        assert_eq!(plan(placement, 5, &conns(3, Some(7), 0.001, 0.5)), [0; 3]);
     }
 }
