@@ -392,7 +392,8 @@ directives! {
     commandlog_slow_execution_max_len: Int<usize> =
         int("commandlog-slow-execution-max-len", 128, 0, i64::MAX).in_redis("slowlog-max-len"),
     // Specific to Tsubame.
-    /// Moves connections between worker threads, to avoid lock contention and to even out load.
+    /// Moves connections between worker threads, to use only as many as the load needs and to avoid
+    /// lock contention. With `no`, connections are spread over all of them.
     connection_migration: Bool = yes_no("connection-migration", true),
     /// For tests: makes every value compact after each write, however small the saving.
     compact_all: Bool = yes_no("compact-all", false).hidden().immutable(),

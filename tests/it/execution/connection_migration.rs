@@ -5,7 +5,7 @@ use crate::support::lock_holder::{client_id, read, start_server};
 use crate::support::{Client, Server, wait_until};
 
 /// Returns a counter of `INFO threads` for each worker.
-fn per_worker(client: &mut Client, name: &str) -> Vec<u64> {
+pub(super) fn per_worker(client: &mut Client, name: &str) -> Vec<u64> {
     let page = call(client, "INFO threads");
     let number = |rest: &str| rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
     let values = page.split(name).skip(1).map(|rest| number(rest).expect("a number"));
@@ -43,8 +43,9 @@ fn connect_to_all_workers(server: &Server) -> Vec<Client> {
 
 #[test]
 fn connections_of_a_hot_key_gather_on_one_worker() {
-    let server = start_server("2", &["--connection-migration", "yes"]);
+    let server = start_server("2", &[]);
     let mut clients = connect_to_all_workers(&server);
+    assert_replies(&mut clients[0], &[("CONFIG SET connection-migration yes", "+OK")]);
     // Many short scripts, so that commands take more time than I/O and none becomes long.
     let script = "return redis.call('incr', KEYS[1])";
     let mut expected = 0;

@@ -1,5 +1,7 @@
 //! Atomicity, isolation and ordering of commands on several workers.
 
+mod active_workers;
+mod batched_io;
 pub(crate) mod blocked_clients;
 mod connection_migration;
 mod fairness;

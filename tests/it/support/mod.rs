@@ -281,8 +281,11 @@ fn spawn(binary: &Path, dir: &Path, port: u16, options: &[&str], env: &[(&str, S
         && !options.contains(&DEMOTE_ALL[0]);
     let is_compact =
         std::env::var_os("TSUBAME_TEST_COMPACT").is_some() && binary == Server::binary();
+    // A test that chooses a number of workers wants its few connections on different ones.
+    let is_spread = options.contains(&"--threads");
     Command::new(binary)
         .args(file)
+        .args(if is_spread { &["--connection-migration", "no"][..] } else { &[] })
         .args(if is_compact { COMPACT_ALL } else { &[] })
         .args(if is_tiered { DEMOTE_ALL } else { &[] })
         .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
