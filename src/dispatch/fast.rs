@@ -4,6 +4,7 @@ use tsubame_base::protocol::Args;
 use tsubame_storage::keyspace::{Key, KeyHint};
 use tsubame_types::table::hash_bytes;
 
+use super::admission::fast_pass::FastPass;
 use super::call::{Call, Origin};
 use super::executor::Executor;
 use super::reporting::{hot_keys, slot_stats};
@@ -24,12 +25,16 @@ pub struct FastCommand {
 /// `process` handles all errors and unclear cases. `slot` is that of the command's single key.
 #[inline]
 pub fn check_fast_path(
+    pass: FastPass,
     server: &Server,
     client: &Client,
     command: &'static Command,
     args: &Args<'_>,
     slot: u16,
 ) -> Option<FastCommand> {
+    if !pass.admits(client, command.flags) {
+        return None;
+    }
     let name = args.at(command.single_key(args.len())?);
     if !command.spec.arity.accepts(args.len())
         || !client.is_unrestricted() && !is_permitted_on_key(server, client, command, name)
@@ -90,7 +95,7 @@ pub fn run_fast(
     Some(start.wrapping_add(ticks))
 }
 
-/// Runs a `PUBLISH` that needs no admission checks. `start` is the current tick. Returns the tick
+/// Runs a `PUBLISH` that a [`FastPass`] has admitted. `start` is the current tick. Returns the tick
 /// at which it ended. The caller must commit.
 #[inline]
 pub fn run_publish(

@@ -37,6 +37,7 @@ mod transaction;
 pub use self::executor::Executor;
 pub use admission::Restrictions;
 pub use admission::background::BackgroundWriter;
+pub use admission::fast_pass::FastPass;
 pub use admission::redirect::blocked_client_redirect;
 pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;

@@ -3,6 +3,7 @@
 pub(super) mod access;
 pub(super) mod background;
 pub(super) mod database_limits;
+pub(super) mod fast_pass;
 pub(super) mod redirect;
 
 use std::sync::atomic::Ordering;
@@ -29,9 +30,9 @@ const MAY_WRITE: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
 
 bitflags! {
     /// The conditions of the server under which a valid command cannot simply run. [`admit`] checks
-    /// only those that are set, and the fast path leaves the affected commands to it.
+    /// only those that are set, and the fast paths leave the affected commands to it.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub struct Restrictions: u16 {
+    pub struct Restrictions: u32 {
         /// `maxmemory` is exceeded.
         const MEMORY = 1 << 0;
         /// The copies of a snapshot are at their limit.
@@ -51,10 +52,16 @@ bitflags! {
         /// The outbox of a change feed is filling faster than it is delivered.
         const OUTBOX = 1 << 15;
 
+        // The fast paths ask for the following under their latches.
+        const NO_LEASE = 1 << 12;
+        /// This node has not heard from a majority of the cluster.
+        const MINORITY = 1 << 16;
+        /// A link of the cluster bus has too many unsent messages.
+        const BUS_FULL = 1 << 17;
+
         // Only background writers ask for the following. Commands have their own checks.
         const LOADING = 1 << 10;
         const IMPORT_MODE = 1 << 11;
-        const NO_LEASE = 1 << 12;
         /// With strong consistency, a write could not commit, and would delay reads.
         const FEW_COPIES = 1 << 13;
         /// A write would hide from the replicas that this primary has lost data in a restart.
@@ -90,19 +97,6 @@ impl Restrictions {
             | when(server.scripting.running.is_busy(), Self::BUSY_SCRIPT)
             | when(server.pause.until(now_ms).is_some(), Self::PAUSE)
             | when(is_special, Self::GENERAL_PATH)
-    }
-
-    /// Returns the flags of the commands that must not take the fast path, or `None` if no command
-    /// may. The latter is the default for a new condition.
-    #[inline]
-    pub fn excluded_flags(self) -> Option<Flags> {
-        match self {
-            _ if self.is_empty() => Some(Flags::empty()),
-            Self::MEMORY => Some(Flags::DENYOOM),
-            _ => (Self::MEMORY | Self::SNAPSHOT | Self::INDEXING | Self::OUTBOX | Self::REPLICA)
-                .contains(self)
-                .then_some(Flags::DENYOOM | Flags::WRITE),
-        }
     }
 }
 

@@ -4,7 +4,6 @@
 //! rejects nothing: it leaves all errors and special states to `process`.
 
 use tsubame_base::protocol::{Args, Reply};
-use tsubame_consensus::Admission;
 use tsubame_storage::keyspace::{Key, KeyHint};
 use tsubame_types::table::hash_bytes;
 
@@ -24,12 +23,12 @@ type Request<'a> = (&'static Command, Args<'a>, Option<u16>);
 #[inline]
 pub fn is_pipelinable(command: &Command, argument_count: usize) -> bool {
     let spec = command.spec;
-    let is_supported = match spec.run {
+    let has_route = match spec.run {
         Run::OnShard(_) | Run::Script { .. } => !command.flags.intersects(Flags::PUBSUB),
         Run::Local(_) => spec.publishes() && spec.keys.is_empty(),
         _ => false,
     };
-    is_supported
+    has_route
         && spec.arity.accepts(argument_count)
         && !command.flags.intersects(Flags::NO_MULTI | Flags::ADMIN)
 }
@@ -37,16 +36,8 @@ pub fn is_pipelinable(command: &Command, argument_count: usize) -> bool {
 /// Returns `false` if the state of the client or the server rules out a pipelined transaction.
 #[inline]
 pub fn can_run_pipelined(executor: &Executor, client: &Client) -> bool {
-    let store = executor.store();
-    executor.is_in_batch()
-        && client.can_use_fast_path()
-        && !client.flags.intersects(ClientFlags::TRACKING | ClientFlags::CAPA_REDIRECT)
-        && !client.info.has_pending_pushes()
-        && !client.is_killed()
-        && !store.is_tiered()
-        && !store.lock_table.has_owners()
-        && !store.lock_table.has_waiters()
-        && !executor.has_slot_stats()
+    is_supported(executor, client)
+        && Restrictions::fast_pass(executor).is_some_and(|it| it.admits_all(client, Flags::empty()))
 }
 
 /// Runs `MULTI`, [pipelinable](is_pipelinable) commands and `EXEC` on a fiber, and appends their
@@ -81,7 +72,7 @@ pub fn run_pipelined<'a>(
     }
     executor.begin_key_section().map_err(|_| WaitReason::Latch)?;
     let checked_flags = if has_script { flags | Flags::WRITE | Flags::DENYOOM } else { flags };
-    if !can_run_pipelined(executor, client) || !is_admitted(executor, checked_flags) {
+    if !is_admitted(executor, client, checked_flags) {
         executor.end_section();
         return Ok(false);
     }
@@ -176,18 +167,26 @@ fn load_keys<'a>(
     flags
 }
 
+/// Returns `false` in the states that only the general path implements for a transaction.
+#[inline]
+fn is_supported(executor: &Executor, client: &Client) -> bool {
+    let store = executor.store();
+    !client.flags.intersects(ClientFlags::CAPA_REDIRECT)
+        && !store.is_tiered()
+        && !store.lock_table.has_owners()
+        && !store.lock_table.has_waiters()
+        && !executor.has_slot_stats()
+}
+
 /// Returns `true` if commands with these flags may certainly run on the current keys, which are
 /// latched.
-fn is_admitted(executor: &Executor, flags: Flags) -> bool {
+fn is_admitted(executor: &Executor, client: &Client, flags: Flags) -> bool {
     let Executor { server, keys, .. } = executor;
-    Restrictions::of(executor).excluded_flags().is_some_and(|it| !flags.intersects(it))
-        && server.cluster().is_none_or(|cluster| {
-            let is_served = |first: &KeyHint| {
-                keys.iter().all(|key| key.slot == first.slot) && cluster.map().is_stable(first.slot)
-            };
-            (!server.is_cluster() || keys.first().is_some_and(is_served))
-                && server.data_admission() == Admission::Run
-                && !(flags.intersects(Flags::PUBSUB) && cluster.has_backpressure())
-                && (!flags.intersects(Flags::WRITE) || cluster.is_writable(executor.ticks()))
-        })
+    let Some(pass) = Restrictions::fast_pass(executor) else { return false };
+    let slot = keys.first().map_or(0, |key| key.slot);
+    let has_one_slot = || !keys.is_empty() && keys.iter().all(|key| key.slot == slot);
+    is_supported(executor, client)
+        && pass.admits_all(client, flags)
+        && (!server.is_cluster() || has_one_slot())
+        && pass.count_served(server, std::iter::once((flags, slot))) == 1
 }

@@ -8,7 +8,6 @@ use super::window::WINDOW_MAX;
 use crate::dispatch::{Executor, Restrictions, run_publish};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
-use crate::session::ClientFlags;
 
 impl Round {
     /// Runs the `PUBLISH` requests that start at index `first`. Returns their number, which is 0 if
@@ -24,19 +23,11 @@ impl Round {
         let Some(command) = head.command.filter(|it| it.spec.publishes()) else { return 0 };
         let pipeline = &mut self.pipelines[head.pipeline as usize];
         let Conn { client, usage, .. } = &mut conns[pipeline.token];
-        if pipeline.stopped.is_some()
-            || !command.spec.keys.is_empty()
-            || !client.can_use_fast_path()
-            // Tracking has state that each command changes, and messages between the replies.
-            || client.flags.intersects(ClientFlags::TRACKING)
-            || !client.is_unrestricted()
-            || client.is_killed()
-            || client.info.has_pending_pushes()
-            || !executor.is_in_batch()
-            || executor.server.cluster().is_some()
-            || executor.server.engine.durable_offset.holds_replies()
-            || Restrictions::of(executor).excluded_flags().is_none()
-        {
+        if pipeline.stopped.is_some() || !command.spec.keys.is_empty() {
+            return 0;
+        }
+        let Some(pass) = Restrictions::fast_pass(executor) else { return 0 };
+        if !pass.admits_publish(&executor.server, client, command.flags) {
             return 0;
         }
         pipeline.reply_start = pipeline.reply_start.min(self.out.len());

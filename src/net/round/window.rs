@@ -8,7 +8,6 @@
 use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::Args;
-use tsubame_consensus::Admission;
 
 use super::{OUT_BYTES_SOFT_MAX, Round, VALUE_PREFETCH_DEPTH};
 use crate::dispatch::{Executor, FastCommand, Restrictions, check_fast_path, run_fast};
@@ -48,9 +47,7 @@ impl Round {
         if may_track {
             executor.limit_tracked_keys();
         }
-        let restrictions = Restrictions::of(executor);
-        let Some(excluded_flags) = restrictions.excluded_flags() else { return 0 };
-        let is_replica = restrictions.contains(Restrictions::REPLICA);
+        let Some(pass) = Restrictions::fast_pass(executor) else { return 0 };
         let is_single_worker = executor.store().shards.is_single();
         let is_alone = executor.server.workers.active_count() == 1;
         let mut max = if is_alone { WINDOW_MAX } else { MULTI_WORKER_WINDOW_MAX };
@@ -61,15 +58,10 @@ impl Round {
         for &request in self.requests[first..].iter().take(max) {
             let pipeline = &self.pipelines[request.pipeline as usize];
             let client = &conns[pipeline.token].client;
-            let command = request.command.filter(|command| {
-                pipeline.stopped.is_none()
-                    && !request.is_large
-                    && client.can_use_fast_path()
-                    && !command.flags.intersects(excluded_flags)
-                    && !(is_replica && client.flags.intersects(ClientFlags::CAPA_REDIRECT))
-            });
+            let command =
+                request.command.filter(|_| pipeline.stopped.is_none() && !request.is_large);
             let command = command.and_then(|it| {
-                check_fast_path(server, client, it, &self.args(request), request.slot?)
+                check_fast_path(pass, server, client, it, &self.args(request), request.slot?)
             });
             let Some(command) = command else { break };
             if !server.engine.store.shards.try_lock(held, command.shard) {
@@ -101,21 +93,9 @@ impl Round {
             data.db(command.db).prefetch_table(command.key.slot);
             self.window.push(command);
         }
-        if let Some(cluster) = server.cluster() {
-            // Check slot ownership under the latches, so that it cannot change before the commands
-            // run.
-            let map = cluster.map();
-            let is_unstable = |token| server.is_cluster() && !map.is_stable(token);
-            let first_unstable = self.window.iter().position(|c| is_unstable(c.key.slot));
-            self.window.truncate(first_unstable.unwrap_or(self.window.len()));
-            if server.data_admission() != Admission::Run {
-                self.window.clear();
-            }
-            if !cluster.is_writable(server.clock.raw()) {
-                let write = self.window.iter().position(|c| c.command.is_write());
-                self.window.truncate(write.unwrap_or(self.window.len()));
-            }
-        }
+        let commands = self.window.iter().map(|it| (it.command.flags, it.key.slot));
+        let served = pass.count_served(server, commands);
+        self.window.truncate(served);
         for command in &self.window {
             let data = server.engine.store.shards.data(held, command.shard);
             data.db(command.db).prefetch_bucket(command.key.slot, command.key.hash);
