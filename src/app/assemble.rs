@@ -89,7 +89,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             conn_counts: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
             placement: Placement::new(threads).into(),
         },
-        clients: ClientRegistry::default(),
+        clients: ClientRegistry::new(threads),
         commands,
         messaging: Messaging {
             pubsub: PubSub::default(),

@@ -283,6 +283,7 @@ fn spawn_worker(
 ) -> io::Result<JoinHandle<io::Result<()>>> {
     let thread = std::thread::Builder::new().name(format!("worker-{id}"));
     thread.stack_size(STACK_BYTES).spawn(move || {
+        tsubame_storage::stats::set_stripe(id);
         let event_loop = EventLoop::new(id, server.clone(), poll);
         server.memory.accounting.share(id).publish();
         drop(starting);

@@ -296,7 +296,7 @@ impl Progress {
         self.0[step as usize]
     }
 
-    fn is_exhausted(&self, step: Step) -> bool {
+    pub fn is_exhausted(&self, step: Step) -> bool {
         self.get(step) == Some(Shortfall::Exhausted)
     }
 

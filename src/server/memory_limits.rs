@@ -80,10 +80,22 @@ impl Server {
     /// Returns the number of bytes by which the counted memory exceeds `max`.
     #[inline]
     pub fn memory_above(&self, max: u64) -> u64 {
+        self.excess_of(|| self.memory.accounting.counted(), max)
+    }
+
+    /// Returns an upper bound for the counted memory that is at most `error_max` too high. Unlike
+    /// [`Server::memory_above`], it does not get dearer with more workers.
+    #[inline]
+    pub fn memory_at_most(&self, error_max: u64) -> u64 {
+        self.excess_of(|| self.memory.accounting.counted_at_most(error_max), 0)
+    }
+
+    #[inline]
+    fn excess_of(&self, counted: impl FnOnce() -> u64, max: u64) -> u64 {
         let uncounted = || self.uncounted_client_bytes() + self.log_memory().beyond_backlog;
         // Read this before and after the total, because other threads change both concurrently.
         let before = uncounted();
-        match self.memory.accounting.counted().saturating_sub(max) {
+        match counted().saturating_sub(max) {
             above if above <= before => 0,
             above => above.saturating_sub(before.max(uncounted())),
         }

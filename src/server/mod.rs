@@ -120,6 +120,8 @@ pub struct CommandTotals {
 }
 
 /// The state that all threads of the process share.
+// Every request reads these fields, so they share no cache line with the count of their `Arc`.
+#[repr(align(128))]
 pub struct Server {
     pub config: Arc<Config>,
     pub engine: Engine,

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use tsubame_storage::stats::StripedCounter;
 
 use super::info::{ClientFlags, ClientInfo};
 use super::port_memory::PortMemory;
@@ -26,7 +27,7 @@ pub struct ClientSummary {
 }
 
 /// All clients in ID order, which is the order in which they connected.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ClientRegistry {
     clients: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
     next_id: AtomicU64,
@@ -34,7 +35,7 @@ pub struct ClientRegistry {
     /// `count`, plus the connections that are on their way to a worker. `maxclients` limits this.
     places: AtomicUsize,
     /// Total memory usage of all clients.
-    memory: AtomicI64,
+    memory: StripedCounter<1>,
     /// Memory usage of killed clients whose connections have not been closed yet.
     closing_bytes: AtomicU64,
     /// The memory of the admin port's clients.
@@ -44,6 +45,19 @@ pub struct ClientRegistry {
 }
 
 impl ClientRegistry {
+    pub fn new(workers: usize) -> Self {
+        Self {
+            clients: Mutex::default(),
+            next_id: AtomicU64::new(0),
+            count: AtomicUsize::new(0),
+            places: AtomicUsize::new(0),
+            memory: StripedCounter::new(workers),
+            closing_bytes: AtomicU64::new(0),
+            admin: PortMemory::default(),
+            sentinel: PortMemory::default(),
+        }
+    }
+
     /// Returns a new, unique client ID. The first is 1.
     pub fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed) + 1
@@ -124,7 +138,7 @@ impl ClientRegistry {
     /// Sets the memory usage of a client and updates the total.
     pub fn set_memory(&self, info: &ClientInfo, bytes: u64) {
         let before = info.memory.swap(bytes, Ordering::Relaxed);
-        self.memory.fetch_add(bytes as i64 - before as i64, Ordering::Relaxed);
+        self.memory.add([bytes as i64 - before as i64]);
         if info.relay.is_some() {
             self.admin.resize(before, bytes);
         }
@@ -133,12 +147,14 @@ impl ClientRegistry {
     /// Returns client memory as `INFO` reports it: connections of the event loops and of the admin
     /// and Sentinel ports.
     pub fn memory_with_admin(&self) -> u64 {
-        self.memory() + self.admin.buffer_bytes() + self.sentinel.buffer_bytes()
+        let bytes = self.memory.approximate(0).max(0) as u64;
+        bytes + self.admin.buffer_bytes() + self.sentinel.buffer_bytes()
     }
 
-    /// Returns the total memory usage of all clients, in bytes.
+    /// Returns the total memory usage of all clients in bytes, for a limit that each round checks.
     pub fn memory(&self) -> u64 {
-        self.memory.load(Ordering::Relaxed).max(0) as u64
+        self.memory.centralize();
+        self.memory.approximate(0).max(0) as u64
     }
 
     /// Returns the client that uses the most memory among those that match `predicate`.

@@ -61,7 +61,7 @@ impl Executor {
         db: Option<u16>,
         limit: Limit,
     ) -> (MemoryPressure, Usage) {
-        let (usage, progress) = (self.memory_usage(db), Progress::default());
+        let (usage, progress) = (self.usage_at_most(db, error_max(limit)), Progress::default());
         let (usage, progress) = match policy::next_step(limit, &usage, &progress) {
             Some(_) => self.run_cycle(db, limit),
             None if usage.tier.is_some() => (usage, progress),
@@ -89,7 +89,7 @@ impl Executor {
             db,
             limit,
             free_sequence: accounting.frees.sequence(),
-            usage: self.memory_usage(db),
+            usage: self.usage_for_step(db, limit, &Progress::default()),
             is_first_run: true,
             has_delayed_expiry: false,
             sampler: None,
@@ -123,7 +123,7 @@ impl Executor {
                 self.publish_memory();
             }
             (cycle.free_sequence, cycle.usage) =
-                (accounting.frees.sequence(), self.memory_usage(db));
+                (accounting.frees.sequence(), self.usage_for_step(db, limit, &progress));
         }
         self.return_sampler(&mut cycle);
         (cycle.usage, progress)
@@ -191,15 +191,34 @@ impl Executor {
         pressure
     }
 
+    /// Measures the usage that decides the next step. Only a cache that overflows, and can still
+    /// evict, may act on an upper bound.
+    fn usage_for_step(&self, db: Option<u16>, limit: Limit, progress: &Progress) -> Usage {
+        let is_harmless = limit.evicts == Evicts::Any
+            && self.limit_state(db).is_overflowing(self.now_ms)
+            && !progress.is_exhausted(Step::Evict);
+        self.usage_at_most(db, if is_harmless { error_max(limit) } else { 0 })
+    }
+
     #[inline]
     pub(super) fn memory_usage(&self, db: Option<u16>) -> Usage {
+        self.usage_at_most(db, 0)
+    }
+
+    /// Returns a usage whose memory is up to `error_max` too high.
+    #[inline]
+    fn usage_at_most(&self, db: Option<u16>, error_max: u64) -> Usage {
         let (server, store) = (&self.server, self.store());
         let pending = || match db {
             _ if store.is_tiered() => 0,
             None => store.compaction.counted_pending_bytes(),
             Some(db) => store.totals.pending_bytes(db),
         };
-        let used = || db.map_or_else(|| server.memory_above(0), |db| store.totals.memory(db));
+        let used = || match db {
+            Some(db) => store.totals.memory(db),
+            None if error_max == 0 || store.is_tiered() => server.memory_above(0),
+            None => server.memory_at_most(error_max),
+        };
         // Other workers change both numbers concurrently.
         let (pending_before, (used, tier)) = (pending(), self.with_tier_usage(used));
         Usage {
@@ -236,6 +255,12 @@ impl Executor {
     pub(super) fn limit_state(&self, db: Option<u16>) -> &LimitState {
         db.map_or(&self.server.memory.limit_state, |db| &self.server.databases.get(db).limit_state)
     }
+}
+
+/// Returns by how much a check of a limit may overestimate the usage.
+#[inline]
+fn error_max(limit: Limit) -> u64 {
+    policy::reserve(policy::slack(limit.hard.unwrap_or(limit.soft)))
 }
 
 /// Returns the time for one step of a cycle: 500 µs at the default tenacity of 10, 15% more for each

@@ -27,7 +27,7 @@ use crate::server::Server;
 /// The samples for several evictions come from at most this many shards, and at most as many from each.
 const BATCH_SHARDS: usize = 16;
 
-/// The samplers that no cycle has borrowed. Workers share them, because each takes 8 KB.
+/// The samplers that no worker has. Workers that evict rarely share them, because each takes 8 KB.
 #[allow(clippy::vec_box, reason = "a sampler is moved in and out for each cycle")]
 static IDLE_SAMPLERS: Mutex<Vec<Box<Sampler>>> = Mutex::new(Vec::new());
 
@@ -175,10 +175,11 @@ impl Executor {
             self.return_sampler(cycle);
         }
         cycle.sampler.get_or_insert_with(|| {
-            let sampler = {
+            let own = self.worker.eviction.sampler.take_if(|it| it.scope.dbs == scope.dbs);
+            let sampler = own.or_else(|| {
                 let idle = &mut *IDLE_SAMPLERS.lock();
                 idle.iter().rposition(|it| it.scope.dbs == scope.dbs).map(|at| idle.swap_remove(at))
-            };
+            });
             let sampler = sampler.filter(|sampler| sampler.scope == scope);
             let mut sampler = sampler.unwrap_or_else(|| Sampler::new(scope));
             if self.worker.eviction.needs_census {
@@ -192,7 +193,16 @@ impl Executor {
     pub(super) fn return_sampler(&mut self, cycle: &mut Cycle<'_>) {
         let Some(sampler) = cycle.sampler.take() else { return };
         self.record_latency("eviction-cycle", sampler.taken_at);
-        IDLE_SAMPLERS.lock().push(sampler);
+        self.share_sampler();
+        self.worker.eviction.sampler = Some(sampler);
+    }
+
+    /// Leaves this worker's sampler, if it has one, to the others.
+    #[inline]
+    pub(super) fn share_sampler(&mut self) {
+        if self.worker.eviction.sampler.is_some() {
+            IDLE_SAMPLERS.lock().extend(self.worker.eviction.sampler.take());
+        }
     }
 
     /// Samples keys and evicts the best candidate, if there is one. Evicts further ones of the same

@@ -5,11 +5,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
+use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget, WakeSet};
 use tsubame_base::sys::{CapacityCheck, monotonic_ms, retained_bytes, temporary};
 use tsubame_cluster::import_limit::import_memory_max;
 use tsubame_storage::keyspace::{KeyId, Overflow, Promotion};
 
+use super::eviction::Sampler;
 use crate::dispatch::BackgroundWriter;
 use crate::dispatch::call::{Call, effective_flags};
 use crate::dispatch::executor::Executor;
@@ -43,6 +44,8 @@ pub struct EvictionState {
     checked_changes: u64,
     /// The running cycle makes room for no writer of this worker.
     pub(super) is_background: bool,
+    /// The sampler of the last cycle. It stays in this CPU's cache while the server overflows.
+    pub(super) sampler: Option<Box<Sampler>>,
 }
 
 impl EvictionState {
@@ -96,7 +99,7 @@ impl Executor {
     }
 
     /// Returns `true` if the last [`Executor::evict_if_needed`] also covers what this worker has
-    /// allocated since. A check reads a cache line of every worker.
+    /// allocated since.
     #[inline]
     pub fn has_checked_memory(&self) -> bool {
         self.worker.eviction.checked_balance.is_some_and(|max| temporary::counted_balance() <= max)
@@ -174,7 +177,13 @@ impl Executor {
             self.check_capacity(&mut CapacityCheck::new(false));
             self.worker.eviction.measured_balance = temporary::counted_balance();
         }
-        self.server.memory.accounting.share(self.worker_id).publish();
+        let (accounting, limit) =
+            (&self.server.memory.accounting, self.store().compaction.memory_limit());
+        accounting.share(self.worker_id).publish();
+        if accounting.set_limit(self.worker_id, limit) && self.worker_id == 0 {
+            // A sleeping worker would keep the tolerance of the old limit.
+            self.server.wake(WakeSet::ALL);
+        }
     }
 
     fn enforce_maxmemory(&mut self, max: u64) {
@@ -215,6 +224,9 @@ impl Executor {
         if usage.write_only_allowance > 0 && usage.used < usable_bytes(limit.soft) {
             // Keys have been deleted, or the limit was raised. New data may fit if it is compact.
             self.limit_state(None).end_overflow();
+        }
+        if !usage.is_overflowing {
+            self.share_sampler();
         }
         let compresses = usage.pending >= usage.write_only_allowance;
         let compression_budget = if compresses { UNCHECKED_BYTES as usize } else { 0 };

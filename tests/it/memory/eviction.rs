@@ -69,6 +69,25 @@ fn one_pipeline_cannot_go_far_beyond_maxmemory() {
     assert!((1..=3 * FREE_BYTES / 16_000).contains(&accepted), "{accepted} writes were accepted");
 }
 
+/// Many workers check an upper bound of the usage, and count keys in separate stripes.
+#[test]
+fn many_workers_fill_a_cache_up_to_its_limit() {
+    let server = start("12", "allkeys-lru", &["--latency-tracking", "no"]);
+    let mut clients = [(); 24].map(|()| server.client());
+    let max = set_maxmemory(&mut clients[0], 8 * MB);
+    for (number, client) in clients.iter_mut().enumerate() {
+        set_all(client, &key_names(&format!("key:{number}:"), 800), 1000, &[]);
+    }
+    let client = &mut clients[0];
+    wait_until("the limit holds", || counted_memory(client) <= max + 100_000);
+    let used = counted_memory(client);
+    assert!(used > max - max / 16, "{used} of {max}");
+    wait_until("all keys are counted", || {
+        let evicted = info(client, "evicted_keys");
+        evicted > 0 && call(client, "DBSIZE") == format!(":{}", 24 * 800 - evicted)
+    });
+}
+
 /// Creates keys of 1,000 bytes with an expiry time that have been idle for an hour.
 pub(super) fn add_idle(client: &mut Client, keys: &[String]) {
     client.call(&["SET", &keys[0], &"v".repeat(1000)]);

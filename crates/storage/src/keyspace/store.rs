@@ -102,7 +102,10 @@ impl Store {
             Layout::Single
         };
         let compaction = Compaction::new(config.clone());
-        let totals = Arc::new(KeyTotals::new(if has_totals { databases } else { 0 }));
+        let totals = Arc::new(match has_totals {
+            true => KeyTotals::new(databases, threads),
+            false => KeyTotals::new(0, 1),
+        });
         let counts = Box::from_iter((0..count).map(|shard| {
             let totals = has_totals.then(|| (totals.clone(), shard));
             ShardCount::new(

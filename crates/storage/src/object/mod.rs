@@ -13,6 +13,7 @@ mod restored;
 mod schedule;
 pub(crate) mod str_ref;
 mod template;
+mod template_cache;
 mod training;
 pub(crate) mod usage;
 pub mod value;

@@ -1,12 +1,14 @@
 //! Templates: the field names that compact hashes share.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tsubame_types::table::hash_bytes;
+
+use super::template_cache::{self, CachedTemplate};
 
 /// Beyond this many templates, hashes keep their own names.
 pub(crate) const TEMPLATES_MAX: usize = 16_384;
@@ -35,12 +37,11 @@ const SETS: usize = 2 * TEMPLATES_MAX / WAYS;
 const HAS_TEMPLATE: u64 = 0xFF;
 
 thread_local! {
-    static LAST_FOUND: RefCell<Weak<Template>> = const { RefCell::new(Weak::new()) };
     /// The hashes that were created since this thread last found a template.
     static CREATED: Cell<u32> = const { Cell::new(0) };
 }
 
-/// A sequence of field names. It is freed with the last hash that uses it.
+/// A sequence of field names. It is freed when no hash uses it and no thread caches it.
 #[derive(Debug)]
 pub(crate) struct Template {
     hash: u64,
@@ -67,16 +68,14 @@ impl Template {
     }
 
     /// Returns the template for the `names` of the hash at `key`, if other hashes have them too.
-    pub(crate) fn find(names: &[u8], key: &[u8]) -> Option<Arc<Self>> {
+    pub(crate) fn find(names: &[u8], key: &[u8]) -> Option<CachedTemplate> {
         if names.len() < NAMES_BYTES_MIN {
             return None;
         }
-        let last = LAST_FOUND.with_borrow(Weak::upgrade);
-        let template = last.filter(|template| *template.names == *names).or_else(|| {
+        let template = CachedTemplate::find(names).or_else(|| {
             let hash = hash_bytes(names);
             let template = is_common(hash, key).then(|| Self::find_or_insert(hash, names))??;
-            LAST_FOUND.set(Arc::downgrade(&template));
-            Some(template).filter(|template| *template.names == *names)
+            (*template.names == *names).then(|| CachedTemplate::insert(template))
         })?;
         CREATED.set(0);
         Some(template)
@@ -89,7 +88,9 @@ impl Template {
         listed.unwrap_or_else(|| Arc::new(Self { hash, names: names.into() }))
     }
 
+    /// Returns the templates that are in use.
     pub(crate) fn all() -> Vec<Arc<Self>> {
+        template_cache::clear_all();
         // Dropping the last reference takes the lock, so nothing may be dropped here.
         TEMPLATES.lock().values().filter_map(Weak::upgrade).collect()
     }

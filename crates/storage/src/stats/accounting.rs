@@ -6,10 +6,14 @@
 //! allocated. A *scratch* thread runs one job whose allocations are all temporary. The usage of all
 //! other, *untracked* threads is derived from the allocator's statistics. See
 //! `docs/internals/memory-policy.md`.
+//!
+//! The exact total reads a cache line of each worker. Many workers therefore also keep a *bound*, to
+//! which each reports its balance whenever that has changed by more than its *tolerance*.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 use tsubame_base::sys::ThreadCounters;
 use tsubame_base::sys::allocator::{self, thread_balance};
@@ -17,6 +21,7 @@ use tsubame_base::sys::lazy_free::PendingFrees;
 use tsubame_base::sys::temporary::{self, Kind, ThreadRole, kind};
 use tsubame_base::sys::{TemporaryMemory, large_allocs, monotonic_ms};
 
+use super::FEW_WORKERS_MAX;
 use super::memory::MemoryUsage;
 
 /// The total is corrected if it differs from the allocator's statistics by more than this.
@@ -27,6 +32,10 @@ const EXCESS_AT_LIMIT_BYTES_MAX: i64 = 128 << 10;
 /// How long a reading of the allocator's statistics is cached. A reading takes 60 µs.
 const READING_CACHE_MS: u64 = 100;
 
+/// The tolerances of all threads add up to at most the memory limit divided by this.
+const TOLERANCE_DIVISOR: u64 = 1024;
+const TOLERANCE_BYTES_MAX: u64 = 64 << 10;
+
 /// The published balance of one thread. Only that thread writes it.
 #[derive(Debug, Default)]
 #[repr(align(128))]
@@ -35,6 +44,20 @@ pub struct PublishedBalance {
     /// `used` without temporary memory.
     counted: AtomicI64,
     counters: OnceLock<ThreadCounters>,
+    /// `None` with few workers.
+    bound: Option<Arc<CachePadded<Bound>>>,
+    /// What `bound` knows of `counted`. They differ by at most `tolerance`.
+    reported: AtomicI64,
+    tolerance: AtomicI64,
+    /// The complement of the limit that `tolerance` was derived from, so that 0 means none.
+    limit_complement: AtomicU64,
+}
+
+/// The sums of [`PublishedBalance::reported`] and [`PublishedBalance::tolerance`].
+#[derive(Debug, Default)]
+struct Bound {
+    reported: AtomicI64,
+    tolerance: AtomicI64,
 }
 
 impl PublishedBalance {
@@ -44,8 +67,30 @@ impl PublishedBalance {
         if temporary::role() != ThreadRole::Publishing {
             self.attach();
         }
-        self.used.store(thread_balance(), Ordering::Relaxed);
-        self.counted.store(temporary::counted_balance(), Ordering::Release);
+        self.store(thread_balance(), temporary::counted_balance());
+    }
+
+    /// Writes only what has changed, so that other threads keep their copies of the cache line.
+    #[inline]
+    fn store(&self, used: i64, counted: i64) {
+        if used != self.used.load(Ordering::Relaxed) {
+            self.used.store(used, Ordering::Relaxed);
+        }
+        if counted != self.counted.load(Ordering::Relaxed) {
+            self.counted.store(counted, Ordering::Release);
+            self.report();
+        }
+    }
+
+    #[inline]
+    fn report(&self) {
+        let Some(bound) = &self.bound else { return };
+        let counted = self.counted.load(Ordering::Relaxed);
+        let change = counted - self.reported.load(Ordering::Relaxed);
+        if change.abs() > self.tolerance.load(Ordering::Relaxed) {
+            self.reported.store(counted, Ordering::Relaxed);
+            bound.reported.fetch_add(change, Ordering::Release);
+        }
     }
 
     #[cold]
@@ -150,8 +195,11 @@ impl<K: Kind> Drop for ScratchThread<'_, K> {
 impl MemoryAccounting {
     /// Creates the accounting for `threads` publishing threads. The calling thread has index 0.
     pub fn new(threads: usize) -> Self {
+        // One thread is not a worker.
+        let bound = (threads > FEW_WORKERS_MAX + 1).then(Arc::default);
+        let share = |_| PublishedBalance { bound: bound.clone(), ..PublishedBalance::default() };
         let this = Self {
-            shares: (0..threads).map(|_| PublishedBalance::default()).collect(),
+            shares: (0..threads).map(share).collect(),
             untracked: AtomicI64::new(0),
             scratch: Mutex::default(),
             corrected_ms: AtomicU64::new(0),
@@ -214,6 +262,44 @@ impl MemoryAccounting {
     #[inline]
     pub fn counted(&self) -> u64 {
         let shares: i64 = self.shares.iter().map(|it| it.counted.load(Ordering::Acquire)).sum();
+        self.counted_with(shares)
+    }
+
+    /// Returns an upper bound for [`MemoryAccounting::counted`] that is at most `error_max` too high.
+    /// It reads one shared cache line, unless the tolerances of the threads are too large.
+    #[inline]
+    pub fn counted_at_most(&self, error_max: u64) -> u64 {
+        if let Some(bound) = &self.shares[0].bound {
+            let tolerance = bound.tolerance.load(Ordering::Acquire);
+            if 2 * tolerance as u64 <= error_max {
+                return self.counted_with(bound.reported.load(Ordering::Acquire) + tolerance);
+            }
+        }
+        self.counted()
+    }
+
+    /// Adapts the tolerance of the calling thread to a memory limit, or to 0 for none. Returns `true`
+    /// if it has shrunk. The bound is then useless until the other threads have done the same.
+    #[inline]
+    pub fn set_limit(&self, thread: usize, limit: u64) -> bool {
+        let share = &self.shares[thread];
+        let Some(bound) = &share.bound else { return false };
+        if share.limit_complement.load(Ordering::Relaxed) == !limit {
+            return false;
+        }
+        share.limit_complement.store(!limit, Ordering::Relaxed);
+        let tolerance = match limit {
+            0 => TOLERANCE_BYTES_MAX,
+            _ => TOLERANCE_BYTES_MAX.min(limit / TOLERANCE_DIVISOR / self.shares.len() as u64),
+        } as i64;
+        let change = tolerance - share.tolerance.swap(tolerance, Ordering::Relaxed);
+        share.report();
+        bound.tolerance.fetch_add(change, Ordering::Release);
+        change < 0
+    }
+
+    #[inline]
+    fn counted_with(&self, shares: i64) -> u64 {
         let others = self.untracked_bytes() - temporary::excluded_by_other_threads();
         (shares + others).max(0) as u64
     }
@@ -412,6 +498,27 @@ mod tests {
             }
         });
         assert_eq!(corrections.into_inner(), 1);
+    }
+
+    #[test]
+    fn bound_is_close_above_the_sum_of_the_balances_and_rarely_written() {
+        const LIMIT: u64 = 64 << 20;
+        let accounting = MemoryAccounting::new(33);
+        let bound = accounting.shares[0].bound.as_ref().expect("there are many workers");
+        let set_limits = |limit| (0..32).filter(|it| accounting.set_limit(*it, limit)).count();
+        assert_eq!([set_limits(0), set_limits(LIMIT), set_limits(LIMIT)], [0, 32, 0]);
+        let (mut balances, mut writes) = ([0; 32], 0);
+        for step in 0..20_000 {
+            let (worker, before) = (step % 32, bound.reported.load(Ordering::Relaxed));
+            balances[worker] += if worker < 20 { 100 } else { -100 };
+            accounting.share(worker).store(balances[worker], balances[worker]);
+            let reported = bound.reported.load(Ordering::Relaxed);
+            writes += usize::from(reported != before);
+            let shares = accounting.shares.iter().map(|it| it.counted.load(Ordering::Relaxed));
+            let excess = reported + bound.tolerance.load(Ordering::Relaxed) - shares.sum::<i64>();
+            assert!((0..=LIMIT as i64 / 512).contains(&excess), "{excess}");
+        }
+        assert!(writes < 20_000 / 16, "{writes}");
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod latency;
 mod memory;
 mod rates;
 mod slots;
+mod striped;
 
 pub use accounting::{MemoryAccounting, OverLimitTimer, ScratchThread};
 pub use commandlog::{CommandLog, CommandLogEntry, CommandLogKind, truncate_args};
@@ -26,3 +27,4 @@ pub use latency::{LatencyEvents, LatencySample, LatencySeries};
 pub use memory::{MemoryUsage, human_bytes};
 pub use rates::{RateMetric, Rates};
 pub use slots::{SlotCounter, SlotCounters};
+pub use striped::{FEW_WORKERS_MAX, StripedCounter, set_stripe, stripe};

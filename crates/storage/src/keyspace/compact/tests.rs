@@ -146,9 +146,17 @@ fn names_are_shared_from_the_fourth_hash_and_freed_with_the_last() {
 
     let stripped = names.iter().collect::<Listpack>().strip(Positions::All);
     let template = Arc::downgrade(&Template::find(&stripped, b"").expect("it is in use"));
-    assert_eq!(template.strong_count(), 1);
+    let uncached_count = || {
+        drop(Template::all());
+        template.strong_count()
+    };
+    // Each thread takes references in batches, and gives the spare ones back.
+    let many: Vec<Entry> = (100..300).map(compact).collect();
+    assert_eq!(uncached_count(), 201);
+    drop(many);
+    assert_eq!(uncached_count(), 1);
     drop(copy);
-    assert_eq!(template.strong_count(), 0);
+    assert_eq!(uncached_count(), 0);
 }
 
 #[test]

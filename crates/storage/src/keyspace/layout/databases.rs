@@ -193,7 +193,7 @@ mod tests {
         /// The model is the set of databases that contain the only key.
         #[test]
         fn only_used_databases_are_stored(ops in vec((0..4, 0u16..6, 0u16..6), 0..60)) {
-            let totals = Arc::new(KeyTotals::new(6));
+            let totals = Arc::new(KeyTotals::new(6, 1));
             let count = ShardCount::new(Arc::default(), None, Some((totals.clone(), 0)));
             let mut dbs = Databases::new(EmptyDb::new(Layout::Single), count.clone());
             let (mut model, key) = (BTreeSet::new(), Key::new(b"k"));

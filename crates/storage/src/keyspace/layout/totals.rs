@@ -12,6 +12,7 @@ use tsubame_types::table::Table;
 use super::counts::find_rank;
 use crate::keyspace::view::Keyspace;
 use crate::object::entry::Entry;
+use crate::stats::StripedCounter;
 
 /// Databases whose numbers are equal modulo this share a set of occupied shards.
 pub(crate) const DB_CLASSES: u16 = 16;
@@ -26,7 +27,9 @@ thread_local! {
 /// The totals of a store.
 #[derive(Debug)]
 pub struct KeyTotals {
-    /// For each database, all keys and those with an expiry time.
+    /// All keys of database 0, and those with an expiry time.
+    first_counts: StripedCounter<2>,
+    /// The same for each other database. Stripes for all of them would take too much memory.
     counts: Box<[[AtomicI64; 2]]>,
     /// For each database, its memory and its pending bytes. Neither waits for a commit.
     memory: Box<[[AtomicI64; 2]]>,
@@ -65,10 +68,11 @@ pub struct CountChanges {
 }
 
 impl KeyTotals {
-    pub(crate) fn new(databases: u16) -> Self {
+    pub(crate) fn new(databases: u16, workers: usize) -> Self {
         let (blessed_keys, groups, occupied, blocking) = Default::default();
         let zeros = || (0..databases).map(|_| Default::default()).collect();
         Self {
+            first_counts: StripedCounter::new(workers),
             counts: zeros(),
             memory: zeros(),
             blessed: zeros(),
@@ -84,7 +88,11 @@ impl KeyTotals {
     /// Returns the committed number of keys in a database, or of those with an expiry time.
     #[inline]
     pub fn get(&self, db: u16, volatile: bool) -> usize {
-        self.counts[usize::from(db)][usize::from(volatile)].load(Ordering::SeqCst).max(0) as usize
+        let count = match db {
+            0 => self.first_counts.exact(usize::from(volatile)),
+            _ => self.counts[usize::from(db)][usize::from(volatile)].load(Ordering::SeqCst),
+        };
+        count.max(0) as usize
     }
 
     /// Like [`KeyTotals::get`], with the changes of the transaction that runs on this thread.
@@ -177,6 +185,9 @@ impl KeyTotals {
 
     fn publish_changes(&self) {
         let add = |(db, delta): (u16, [i64; 2])| {
+            if db == 0 {
+                return self.first_counts.add(delta);
+            }
             for (count, delta) in self.counts[usize::from(db)].iter().zip(delta) {
                 if delta != 0 {
                     count.fetch_add(delta, Ordering::SeqCst);
@@ -339,7 +350,7 @@ mod tests {
 
     #[test]
     fn suspended_changes_are_not_published() {
-        let totals = KeyTotals::new(3);
+        let totals = KeyTotals::new(3, 8);
         let counts = || [0, 1, 2].map(|db| totals.get(db, false));
         [0, 2, 0].into_iter().for_each(|db| totals.record(0, db, [1, 0]));
         let suspended = CountChanges::suspend();

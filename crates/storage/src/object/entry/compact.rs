@@ -32,7 +32,7 @@ use tsubame_types::zset::Zset;
 use super::compact_hash::{self, CompactHash};
 use super::{COMPACT, Entry, FORM, IDLE, INDIRECT, LAYOUT, MARK, OBJECT, TEXT, ValueRef};
 use crate::object::obj::{Obj, ObjType, WrongType};
-use crate::object::{Attempt, Compressor, Dictionary, PAYLOAD_BYTES_MAX, Template};
+use crate::object::{Attempt, Compressor, Dictionary, PAYLOAD_BYTES_MAX, Template, template_cache};
 
 /// The pending bytes of the values that have been decompressed in place. The keyspace lets it
 /// decay.
@@ -423,7 +423,7 @@ impl Entry {
         }
         if let Some(template) = template {
             // SAFETY: as above.
-            unsafe { Arc::decrement_strong_count(template.0) };
+            template_cache::give_back(unsafe { Arc::from_raw(template.0) });
         }
     }
 
@@ -557,7 +557,12 @@ impl<'a> Parts<'a> {
 
     /// Takes the references for a new entry.
     fn retain(self) {
-        self.template.inspect(|it| it.retain());
+        if let Some(template) = self.template {
+            match template_cache::take_spare(template.get()) {
+                Some(spare) => std::mem::forget(spare),
+                None => template.retain(),
+            }
+        }
         if let Some(dictionary) = self.dictionary {
             dictionary.retain();
             dictionary.get().count(1, self.payload, self.encoding == Encoding::Fields);

@@ -15,7 +15,6 @@
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
-use std::sync::Arc;
 
 use tsubame_types::hash::{Hash, HashLimits};
 use tsubame_types::listpack::{Builder, Listpack, Needle, Positions, Stripped, Value};
@@ -28,6 +27,7 @@ use super::compact::{
 };
 use super::{Entry, HAS_TRAILER, Occasion};
 use crate::object::Template;
+use crate::object::template_cache::CachedTemplate;
 use crate::object::obj::{Obj, ObjType, Typed, WrongType};
 
 /// A larger hash would take long to expand.
@@ -63,7 +63,7 @@ pub struct CompactHash<'a> {
 /// A hash that is about to become compact.
 struct Encoded {
     options: u8,
-    template: Option<Arc<Template>>,
+    template: Option<CachedTemplate>,
     field_expiry_ms: Option<u64>,
     payload: Vec<u8>,
 }
@@ -124,7 +124,7 @@ impl Entry {
             return None;
         }
         let payload = &Stripped(before).join(digits, &after);
-        let template = template.as_ref().map(Shared::new).or(parts.template);
+        let template = template.as_deref().map(Shared::new).or(parts.template);
         self.replace_encoding(self.compact_copy(Parts { template, payload, ..parts }));
         self.record_compact_read(now_ms);
         Some(sum)
@@ -238,7 +238,7 @@ impl Entry {
             self.set_incompressible(!is_new);
             return false;
         };
-        let (template, payload) = (template.as_ref().map(Shared::new), &payload[..]);
+        let (template, payload) = (template.as_deref().map(Shared::new), &payload[..]);
         let encoding = match (options, field_expiry_ms, template) {
             (0, None, None) => Encoding::Hash,
             (0, None, Some(_)) => Encoding::HashValues,
