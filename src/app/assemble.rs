@@ -82,6 +82,8 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             mailboxes: registries().map(mailbox).collect::<Result<_, _>>()?,
             inputs: registries().map(input).collect::<Result<_, _>>()?,
             handovers: Handovers::default(),
+            serving: crate::server::ServingWorkers::new(threads),
+            fence: Default::default(),
             stats: (0..threads).map(|_| Arc::new(WorkerStats::new(commands.all().len()))).collect(),
             latencies: commands.all().iter().map(|_| Default::default()).collect(),
             reply_waits: ReplyWaits::new(threads),
@@ -92,7 +94,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
         clients: ClientRegistry::new(threads),
         commands,
         messaging: Messaging {
-            pubsub: PubSub::default(),
+            pubsub: PubSub::new(threads),
             monitors: Monitors::default(),
             trackers: Trackers::default(),
             held: HeldMessages::default(),

@@ -1,5 +1,6 @@
 //! The executor: the state needed to run commands.
 
+use std::cell::OnceCell;
 use std::mem::{replace, take};
 use std::ops::Range;
 use std::rc::Rc;
@@ -23,7 +24,8 @@ use super::memory::garbage::GarbageSearch;
 use super::memory::quotas::QuotaState;
 use super::memory::server::EvictionState;
 use super::transaction::Transaction;
-use crate::server::{Server, WatchedKey};
+use crate::server::{NotifyOnDrop, Server, WatchedKey, WorkerHandle};
+use crate::session::Message;
 
 /// The execution state of a worker's event loop, or of a suspended transaction.
 ///
@@ -77,6 +79,7 @@ pub struct WorkerState {
     pub(super) published_at: u64,
     /// The log must be written to the AOF before any reply to a write is sent.
     pub(super) needs_aof_write: bool,
+    handle: OnceCell<Arc<WorkerHandle>>,
 }
 
 impl WorkerState {
@@ -185,6 +188,13 @@ impl Executor {
         &self.server.engine.store
     }
 
+    /// Returns a guard that posts `message` to this worker when its last reference is dropped.
+    pub fn notify_on_drop(&self, message: fn() -> Message) -> Arc<NotifyOnDrop> {
+        let new = || WorkerHandle { server: Arc::clone(&self.server), worker: self.worker_id };
+        let to = self.worker.handle.get_or_init(|| Arc::new(new())).clone();
+        Arc::new(NotifyOnDrop { to, message })
+    }
+
     /// Returns the shard of a hash slot. It must be latched.
     #[inline]
     pub fn shard(&self, slot: u16) -> &ShardData {
@@ -210,6 +220,7 @@ impl Executor {
             published_at: _,
             cron: _,
             eviction: _,
+            handle: _,
         } = other.worker;
         self.worker.has_unpublished_writes |= has_unpublished_writes;
         if needs_aof_write {

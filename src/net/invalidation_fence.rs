@@ -5,27 +5,15 @@
 //! attempt to send, so a client that does not read delays no writer. See
 //! `docs/internals/pubsub.md`.
 
-use std::any::Any;
 use std::sync::{Arc, Weak};
 
 use crate::dispatch::Executor;
-use crate::server::Server;
+use crate::server::NotifyOnDrop;
 use crate::session::Message;
 
 /// A wait for other workers to send their invalidations.
 #[derive(Debug, Clone)]
-pub(super) struct InvalidationFence(Weak<WakeOnDrop>);
-
-struct WakeOnDrop {
-    server: Arc<Server>,
-    worker: usize,
-}
-
-impl Drop for WakeOnDrop {
-    fn drop(&mut self) {
-        self.server.post(self.worker, Message::LogAdvanced);
-    }
-}
+pub(super) struct InvalidationFence(Weak<NotifyOnDrop>);
 
 impl InvalidationFence {
     /// Returns `false` if no client has a cache.
@@ -38,12 +26,11 @@ impl InvalidationFence {
     /// Those of other writers count too: only the first write to a cached key causes one.
     pub(super) fn post(executor: &Executor) -> Option<Self> {
         let (server, mut guard) = (&executor.server, None);
-        for (worker, input) in server.workers.inputs.iter().enumerate() {
-            let Some(posted) = input.invalidations.unsent_until() else { continue };
-            let new =
-                || Arc::new(WakeOnDrop { server: Arc::clone(server), worker: executor.worker_id });
-            let guard: &Arc<WakeOnDrop> = guard.get_or_insert_with(new);
-            let guard: Arc<dyn Any + Send + Sync> = guard.clone();
+        for worker in server.workers.serving.iter() {
+            let counts = &server.workers.inputs[worker].invalidations;
+            let Some(posted) = counts.unsent_until() else { continue };
+            let new = || executor.notify_on_drop(|| Message::LogAdvanced);
+            let guard: Arc<NotifyOnDrop> = guard.get_or_insert_with(new).clone();
             server.post(worker, Message::InvalidationFence { posted, guard });
         }
         guard.as_ref().map(|guard| Self(Arc::downgrade(guard)))

@@ -1,6 +1,6 @@
 //! Pub/Sub: channels, patterns and shard channels, and their subscribers.
 //!
-//! The process has one registry behind reader-writer locks. Publishing reads it and subscribing
+//! The process has one registry behind a reader-writer lock. Publishing reads it and subscribing
 //! writes it. A message is encoded once, and posted once per worker, however many of that worker's
 //! connections receive it.
 //!
@@ -11,14 +11,14 @@
 
 mod monitors;
 mod push_batch;
+mod read_mostly;
 mod tracking;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use parking_lot::RwLock;
-
+use self::read_mostly::ReadMostly;
 use crate::session::{ClientInfo, ConnId, PushMessage};
 use tsubame_base::glob;
 use tsubame_base::sys::Buffer;
@@ -31,12 +31,11 @@ pub use tracking::{Tracker, Trackers, TrackingMode};
 type SubscriberMap = HashMap<Box<[u8]>, Vec<Arc<ClientInfo>>>;
 
 /// The registry of all subscriptions.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct PubSub {
-    channels: RwLock<SubscriberMap>,
-    patterns: RwLock<SubscriberMap>,
-    shard_channels: RwLock<SubscriberMap>,
-    /// Number of subscriptions of all kinds. While it is 0, publishers skip the locks.
+    /// Indexed by [`ChannelKind`].
+    maps: ReadMostly<[SubscriberMap; 3]>,
+    /// Number of subscriptions of all kinds. While it is 0, publishers skip the lock.
     subscription_count: AtomicUsize,
     was_used: AtomicBool,
     has_script_published: AtomicBool,
@@ -51,23 +50,25 @@ pub enum ChannelKind {
 }
 
 impl PubSub {
-    fn map_of(&self, kind: ChannelKind) -> &RwLock<SubscriberMap> {
-        match kind {
-            ChannelKind::Channel => &self.channels,
-            ChannelKind::Pattern => &self.patterns,
-            ChannelKind::Shard => &self.shard_channels,
+    pub fn new(workers: usize) -> Self {
+        Self {
+            maps: ReadMostly::new(workers),
+            subscription_count: AtomicUsize::new(0),
+            was_used: AtomicBool::new(false),
+            has_script_published: AtomicBool::new(false),
         }
     }
 
     /// Subscribes a client to `name`. It must not be subscribed to it already.
     pub fn add(&self, kind: ChannelKind, name: &[u8], client: &Arc<ClientInfo>) {
         let conn = client.pin();
-        let mut names = self.map_of(kind).write();
-        let subscribers = names.entry(name.into()).or_default();
-        let at = subscribers.partition_point(|other| other.conn() < conn);
-        subscribers.insert(at, client.clone());
-        self.subscription_count.fetch_add(1, Ordering::Relaxed);
-        self.was_used.store(true, Ordering::Relaxed);
+        self.maps.write(|maps| {
+            let subscribers = maps[kind as usize].entry(name.into()).or_default();
+            let at = subscribers.partition_point(|other| other.conn() < conn);
+            subscribers.insert(at, client.clone());
+            self.subscription_count.fetch_add(1, Ordering::Relaxed);
+            self.was_used.store(true, Ordering::Relaxed);
+        });
     }
 
     /// Returns `true` if any client has ever subscribed.
@@ -95,18 +96,20 @@ impl PubSub {
 
     /// Unsubscribes a client. When this returns, all earlier messages are in its worker's mailbox.
     pub fn remove(&self, kind: ChannelKind, name: &[u8], conn: ConnId) {
-        let mut names = self.map_of(kind).write();
-        let Some(subscribers) = names.get_mut(name) else { return };
-        let at = subscribers.binary_search_by_key(&conn, |other| other.conn());
-        if let Ok(at) = at {
-            subscribers.remove(at);
-            subscribers.shrink_if_sparse();
-            self.subscription_count.fetch_sub(1, Ordering::Relaxed);
-        }
-        if subscribers.is_empty() {
-            names.remove(name);
-            names.shrink_if_sparse();
-        }
+        self.maps.write(|maps| {
+            let names = &mut maps[kind as usize];
+            let Some(subscribers) = names.get_mut(name) else { return };
+            let at = subscribers.binary_search_by_key(&conn, |other| other.conn());
+            if let Ok(at) = at {
+                subscribers.remove(at);
+                subscribers.shrink_if_sparse();
+                self.subscription_count.fetch_sub(1, Ordering::Relaxed);
+            }
+            if subscribers.is_empty() {
+                names.remove(name);
+                names.shrink_if_sparse();
+            }
+        });
     }
 
     /// Publishes a message to all local subscribers. Returns the number of receivers.
@@ -120,26 +123,18 @@ impl PubSub {
         if self.is_empty() {
             return 0;
         }
-        let mut receivers = 0;
-        let mut add = |strings: &[&[u8]], to: &[Arc<ClientInfo>]| {
-            receivers += to.len();
-            batch.add(to, &PushMessage::of_strings(strings));
-        };
-        let (names, kind) = match is_sharded {
-            true => (self.shard_channels.read(), "smessage"),
-            false => (self.channels.read(), "message"),
-        };
-        if let Some(to) = names.get(channel) {
-            add(&[kind.as_bytes(), channel, payload], to);
-        }
-        let patterns = (!is_sharded).then(|| self.patterns.read());
-        for (pattern, to) in patterns.iter().flat_map(|patterns| patterns.iter()) {
-            if glob::matches(pattern, channel) {
-                add(&[b"pmessage", pattern, channel, payload], to);
-            }
-        }
-        batch.post();
-        receivers
+        let kind: &[u8] = if is_sharded { b"smessage" } else { b"message" };
+        self.maps.read_local(|maps| {
+            let receivers = visit_receivers(maps, is_sharded, channel, |pattern, to| {
+                let message = match pattern {
+                    None => PushMessage::of_strings(&[kind, channel, payload]),
+                    Some(it) => PushMessage::of_strings(&[&b"pmessage"[..], it, channel, payload]),
+                };
+                batch.add(to, &message);
+            });
+            batch.post();
+            receivers
+        })
     }
 
     /// Returns the number of receivers that a message on `channel` would have.
@@ -147,31 +142,25 @@ impl PubSub {
         if self.is_empty() {
             return 0;
         }
-        if is_sharded {
-            return self.subscriber_count(ChannelKind::Shard, channel);
-        }
-        let direct = self.subscriber_count(ChannelKind::Channel, channel);
-        let patterns = self.patterns.read();
-        let matching = patterns.iter().filter(|(pattern, _)| glob::matches(pattern, channel));
-        direct + matching.map(|(_, to)| to.len()).sum::<usize>()
+        self.maps.read_local(|maps| visit_receivers(maps, is_sharded, channel, |_, _| {}))
     }
 
     /// Returns the names that have subscribers and match `pattern`, for `PUBSUB CHANNELS` and
     /// `SHARDCHANNELS`.
     pub fn names(&self, kind: ChannelKind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
-        let names = self.map_of(kind).read();
+        let names = &self.maps.read()[kind as usize];
         let matches = |name: &[u8]| pattern.is_none_or(|p| glob::matches(p, name));
         names.keys().filter(|name| matches(name)).cloned().collect()
     }
 
     /// Returns the number of subscribers of `name`, for `PUBSUB NUMSUB` and `SHARDNUMSUB`.
     pub fn subscriber_count(&self, kind: ChannelKind, name: &[u8]) -> usize {
-        self.map_of(kind).read().get(name).map_or(0, Vec::len)
+        self.maps.read()[kind as usize].get(name).map_or(0, Vec::len)
     }
 
     /// Returns the number of names that have subscribers.
     pub fn count(&self, kind: ChannelKind) -> usize {
-        self.map_of(kind).read().len()
+        self.maps.read()[kind as usize].len()
     }
 
     /// Returns the clients that have a subscription that `is_permitted` rejects. A client can
@@ -182,7 +171,7 @@ impl PubSub {
     ) -> Vec<Arc<ClientInfo>> {
         let mut found = Vec::new();
         for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
-            for (name, subscribers) in self.map_of(kind).read().iter() {
+            for (name, subscribers) in self.maps.read()[kind as usize].iter() {
                 found
                     .extend(subscribers.iter().filter(|it| !is_permitted(it, kind, name)).cloned());
             }
@@ -195,8 +184,34 @@ impl PubSub {
         &self,
         is_removed: impl Fn(&[u8]) -> bool,
     ) -> Vec<(Box<[u8]>, Vec<ConnId>)> {
-        let names = self.shard_channels.read();
+        let names = &self.maps.read()[ChannelKind::Shard as usize];
         let conns = |to: &[Arc<ClientInfo>]| to.iter().map(|client| client.conn()).collect();
         names.iter().filter(|(n, _)| is_removed(n)).map(|(n, to)| (n.clone(), conns(to))).collect()
     }
+}
+
+/// Calls `visit` with the subscribers of `channel`, and then with each matching pattern and its
+/// subscribers. Returns the number of all of them.
+fn visit_receivers(
+    [channels, patterns, shard_channels]: &[SubscriberMap; 3],
+    is_sharded: bool,
+    channel: &[u8],
+    mut visit: impl FnMut(Option<&[u8]>, &[Arc<ClientInfo>]),
+) -> usize {
+    let names = if is_sharded { shard_channels } else { channels };
+    let mut receivers = 0;
+    if let Some(to) = names.get(channel) {
+        receivers += to.len();
+        visit(None, to);
+    }
+    if is_sharded {
+        return receivers;
+    }
+    for (pattern, to) in patterns {
+        if glob::matches(pattern, channel) {
+            receivers += to.len();
+            visit(Some(pattern), to);
+        }
+    }
+    receivers
 }

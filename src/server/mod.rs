@@ -31,6 +31,8 @@ pub mod replication;
 mod reply_waits;
 pub mod search;
 mod services;
+mod serving_workers;
+mod shared_fence;
 pub mod slot_migrations;
 mod status;
 pub mod tiering;
@@ -86,6 +88,8 @@ pub use memory_monitor::MemoryMonitor;
 pub use pause::{PauseKind, PausePurpose, PauseState};
 pub use placement::{Affinity, ConnLoad, Placement, WorkerLoad};
 pub use services::{LogSink, Services};
+pub use serving_workers::ServingWorkers;
+pub use shared_fence::{NotifyOnDrop, SharedFence, WorkerHandle};
 pub use status::{NodeStatus, RejectReason};
 pub use watchdog::Watchdog;
 pub use worker_input::WorkerInput;
@@ -171,6 +175,9 @@ pub struct Workers {
     pub inputs: Box<[WorkerInput]>,
     /// The number of connections that one worker has passed to another.
     pub handovers: Handovers,
+    /// The workers that a fence has to check.
+    pub serving: ServingWorkers,
+    pub fence: SharedFence,
     pub stats: Box<[Arc<WorkerStats>]>,
     /// The shared part of the latency histograms, by command ID.
     pub latencies: Box<[Histogram]>,

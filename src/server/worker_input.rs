@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use crossbeam_utils::CachePadded;
+use smallvec::SmallVec;
 use tsubame_base::shard::InputState;
-use tsubame_base::sys::os::ReadinessProbe;
+use tsubame_base::sys::os::{ReadinessProbe, have_events};
 
 use super::Server;
 use crate::session::Message;
@@ -22,7 +24,8 @@ pub struct WorkerInput {
     /// Set when the worker starts.
     pub probe: OnceLock<ReadinessProbe>,
     pub state: InputState,
-    pub invalidations: InvalidationCounts,
+    /// Apart from `state`, which changes in every iteration.
+    pub invalidations: CachePadded<InvalidationCounts>,
 }
 
 /// Counts the batches of invalidations for the clients of one worker.
@@ -56,7 +59,7 @@ impl WorkerInput {
             selector,
             probe: OnceLock::new(),
             state: InputState::default(),
-            invalidations: InvalidationCounts::default(),
+            invalidations: CachePadded::default(),
         }
     }
 
@@ -69,6 +72,29 @@ impl WorkerInput {
 }
 
 impl Server {
+    /// Returns the workers other than `skipped` that have unexamined input, each with the number of
+    /// scans that covers it.
+    pub fn workers_behind(&self, skipped: Option<usize>) -> SmallVec<[(usize, u64); 8]> {
+        let inputs = &self.workers.inputs;
+        let others = self.workers.serving.iter().filter(|worker| Some(*worker) != skipped);
+        let others: SmallVec<[usize; 64]> = others.collect();
+        if others.is_empty() {
+            return SmallVec::new();
+        }
+        let have_events = have_events(others.iter().map(|worker| &inputs[*worker].selector));
+        InputState::finish_poll_check();
+        let behind = |(&worker, has_events): (&usize, bool)| {
+            inputs[worker].scans_needed(has_events).map(|scans| (worker, scans))
+        };
+        others.iter().zip(have_events).filter_map(behind).collect()
+    }
+
+    /// Returns a number that changes if a connection may have escaped [`Server::workers_behind`].
+    #[inline]
+    pub fn connection_moves(&self) -> u64 {
+        self.workers.handovers.count() + self.workers.serving.arrivals()
+    }
+
     /// Blocks the worker `me` until the others have executed the subscriptions that have arrived.
     /// For a message whose request has passed no publish fence.
     #[cold]
@@ -84,8 +110,10 @@ impl Server {
     }
 
     /// Posts [`Message::Accepted`] or [`Message::Migrated`] to the worker `to`. The input of the
-    /// connection stays visible, provided that the sending worker is marked as having input.
+    /// connection stays visible, provided that the sending worker is marked as having input, and has
+    /// added the connection to the count of `to`.
     pub fn hand_over(&self, to: usize, message: Message) {
+        self.workers.serving.insert(to);
         self.workers.handovers.record(&self.workers.inputs[to].state, || self.post(to, message));
     }
 }

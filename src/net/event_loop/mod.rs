@@ -322,6 +322,7 @@ impl EventLoop {
     /// tick.
     fn handle_input(&mut self, readiness: &mut Readiness, now: u64) {
         self.executor.refresh_clock(now);
+        self.start_serving();
         for listener in std::mem::take(&mut self.pending_listeners) {
             self.accept(listener);
         }

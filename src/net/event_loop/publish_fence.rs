@@ -11,13 +11,14 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use tsubame_base::shard::InputState;
-use tsubame_base::sys::os::{Readiness, have_events};
+use tsubame_base::sys::os::Readiness;
 use tsubame_storage::keyspace::NotifyClass;
+use tsubame_storage::stats::FEW_WORKERS_MAX;
 
 use super::EventLoop;
 use crate::net::conn::Conn;
-use crate::server::Server;
-use crate::server::command::{Command, Flags, Run, WaitReason};
+use crate::server::NotifyOnDrop;
+use crate::server::command::{Command, Flags, Group, Run, WaitReason};
 use crate::session::{ConnId, Message};
 
 /// For how long an observation of the input stays valid, where that is good enough. Two such
@@ -27,6 +28,21 @@ const VALID_US: u64 = 500;
 /// Maximum number of further iterations for which a fence waits for the rest of a long `SUBSCRIBE`,
 /// or for new connections to be accepted.
 const CONTINUATIONS_MAX: usize = 16;
+
+/// The event classes that a command of any type can cause directly.
+const COMMON_CLASSES: u32 = NotifyClass::GENERIC.0
+    | NotifyClass::KEY_MISS.0
+    | NotifyClass::NEW.0
+    | NotifyClass::OVERWRITTEN.0
+    | NotifyClass::TYPE_CHANGED.0;
+
+/// The bits of `notify-keyspace-events` that select channels, or events that follow a request only
+/// after some time or by chance.
+const INDIRECT_CLASSES: u32 = NotifyClass::KEYSPACE.0
+    | NotifyClass::KEYEVENT.0
+    | NotifyClass::ANY_SUBKEY_CHANNEL.0
+    | NotifyClass::EXPIRED.0
+    | NotifyClass::EVICTED.0;
 
 /// The publish fences of one worker.
 #[derive(Default)]
@@ -46,8 +62,8 @@ struct PendingFence {
     conns: Vec<ConnId>,
     /// A tick, which also identifies the fence.
     started_at: u64,
-    /// The number of handovers at that time. `None` once the workers have been checked twice.
-    handovers: Option<u64>,
+    /// The count of connection moves at that time. `None` once the workers have been checked twice.
+    moves: Option<u64>,
     /// Each awaited worker has a strong reference.
     guard: Weak<NotifyOnDrop>,
 }
@@ -57,17 +73,6 @@ struct HeldFence {
     /// Number of iterations that have finished their input since it arrived.
     iterations: usize,
     _guard: Arc<dyn Any + Send + Sync>,
-}
-
-struct NotifyOnDrop {
-    server: Arc<Server>,
-    worker: usize,
-}
-
-impl Drop for NotifyOnDrop {
-    fn drop(&mut self) {
-        self.server.post(self.worker, Message::FencePassed);
-    }
 }
 
 impl Fences {
@@ -87,6 +92,8 @@ impl Fences {
 struct Publishers {
     /// The flags of the commands that cause keyspace events.
     notifying: Flags,
+    /// Those commands need a fence only if they can cause one of these classes.
+    classes: u32,
     has_scripts: bool,
 }
 
@@ -99,9 +106,27 @@ impl Publishers {
                 let mut queued = conn.client.multi.iter().flat_map(|multi| &multi.queue);
                 queued.any(|it| self.includes(conn, it.command))
             }
-            _ => command.spec.publishes() || command.flags.intersects(self.notifying),
+            _ if command.spec.publishes() => true,
+            _ => {
+                command.flags.intersects(self.notifying)
+                    && self.classes & direct_classes(command.spec.group) != 0
+            }
         }
     }
+}
+
+/// Returns the event classes that the commands of a group can cause directly.
+fn direct_classes(group: Group) -> u32 {
+    let class = match group {
+        Group::String | Group::Bitmap | Group::Hyperloglog => NotifyClass::STRING,
+        Group::Hash => NotifyClass::HASH,
+        Group::List => NotifyClass::LIST,
+        Group::Set => NotifyClass::SET,
+        Group::SortedSet | Group::Geo => NotifyClass::ZSET,
+        Group::Stream => NotifyClass::STREAM,
+        _ => return u32::MAX,
+    };
+    class.0 | COMMON_CLASSES
 }
 
 impl EventLoop {
@@ -124,9 +149,28 @@ impl EventLoop {
         }
     }
 
-    /// Shows other workers whether connections have input that is not parsed yet.
+    /// Makes fences check this worker. Must precede anything that can give it a connection.
+    #[inline]
+    pub(super) fn start_serving(&self) {
+        let (serving, me) = (&self.executor.server.workers.serving, self.executor.worker_id);
+        if !serving.contains(me) {
+            serving.insert(me);
+        }
+    }
+
+    /// Shows other workers whether this one has connections and unparsed input. Called before each
+    /// wait.
     #[inline]
     pub(super) fn publish_input_state(&self) {
+        self.publish_has_input();
+        if self.conns.len() == 0 && self.pending_listeners.is_empty() {
+            let (workers, me) = (&self.executor.server.workers, self.executor.worker_id);
+            workers.serving.remove_if(me, || workers.conn_counts[me].load(Ordering::Relaxed) == 0);
+        }
+    }
+
+    #[inline]
+    fn publish_has_input(&self) {
         self.input().set_has_input(!self.ready.is_empty() || !self.pending_listeners.is_empty());
     }
 
@@ -134,7 +178,7 @@ impl EventLoop {
     /// and their subscriptions have been executed.
     #[inline]
     pub(super) fn finish_input(&mut self) {
-        self.publish_input_state();
+        self.publish_has_input();
         if self.fences.is_awaited() {
             self.release_fences();
         }
@@ -181,7 +225,8 @@ impl EventLoop {
         }
         let now = self.executor.ticks();
         let age_us = |tick: u64| self.executor.micros(now.saturating_sub(tick));
-        let is_recent = age_us(self.fences.passed_at) < VALID_US;
+        let shared = &self.executor.server.workers.fence;
+        let is_recent = age_us(self.fences.passed_at.max(shared.passed_at())) < VALID_US;
         let Some(publishers) = self.publishers(is_recent) else { return is_finished };
         let needs_fence = |conn: &Conn, command: &Command| {
             publishers.includes(conn, command) && conn.fenced_bytes != received_bytes(conn)
@@ -193,7 +238,7 @@ impl EventLoop {
         let mut fence = PendingFence {
             conns: Vec::new(),
             started_at: now,
-            handovers: Some(self.executor.server.workers.handovers.count()),
+            moves: Some(self.executor.server.connection_moves()),
             guard: Weak::new(),
         };
         // The poll orders this worker's own connections, as on a single thread.
@@ -216,7 +261,8 @@ impl EventLoop {
     }
 
     /// Returns the requests that need a fence now. `is_recent` is set if one has just passed. That
-    /// suffices while no client has ever subscribed, and for scripts while none has ever published.
+    /// suffices while no client has ever subscribed, for scripts while none has ever published, and
+    /// for commands that cause no enabled event directly.
     fn publishers(&self, is_recent: bool) -> Option<Publishers> {
         let server = &self.executor.server;
         let (pubsub, classes) =
@@ -226,48 +272,54 @@ impl EventLoop {
             _ if classes & NotifyClass::KEY_MISS.0 == 0 => Flags::WRITE,
             _ => Flags::WRITE | Flags::READONLY,
         };
-        let has_scripts =
-            classes != 0 || pubsub.has_script_published() || pubsub.was_used() && !is_recent;
-        (pubsub.was_used() || !is_recent).then_some(Publishers { notifying, has_scripts })
+        let has_scripts = classes & !INDIRECT_CLASSES != 0
+            || pubsub.has_script_published()
+            || !is_recent && (classes != 0 || pubsub.was_used());
+        let classes = if is_recent { classes } else { u32::MAX };
+        (pubsub.was_used() || !is_recent).then_some(Publishers { notifying, classes, has_scripts })
     }
 
     /// Posts a fence to the workers that have unexamined input, which `is_behind` says of this one.
     fn post_fence(&self, is_behind: bool) -> Weak<NotifyOnDrop> {
         let (server, me) = (&self.executor.server, self.executor.worker_id);
-        let mut guard = None;
-        let mut post = |worker, scans| {
-            let new = || Arc::new(NotifyOnDrop { server: Arc::clone(server), worker: me });
-            let guard: Arc<NotifyOnDrop> = guard.get_or_insert_with(new).clone();
-            server.post(worker, Message::Fence { scans, guard });
+        let mut first = None;
+        let mut guard = || -> Arc<NotifyOnDrop> {
+            let new = || self.executor.notify_on_drop(|| Message::FencePassed);
+            first.get_or_insert_with(new).clone()
         };
         if is_behind {
             // This worker takes the message after its next wait.
-            post(me, 0);
+            server.post(me, Message::Fence { scans: 0, guard: guard() });
         }
-        if server.worker_count() > 1 {
-            let others = || server.workers.inputs.iter().enumerate().filter(|(id, _)| *id != me);
-            let have_events = have_events(others().map(|(_, input)| &input.selector));
-            InputState::finish_poll_check();
-            for ((worker, input), has_events) in others().zip(have_events) {
-                input.scans_needed(has_events).into_iter().for_each(|scans| post(worker, scans));
+        if server.workers.serving.iter().nth(FEW_WORKERS_MAX).is_some() {
+            server.workers.fence.join(server, me, guard);
+        } else {
+            for (worker, scans) in server.workers_behind(Some(me)) {
+                server.post(worker, Message::Fence { scans, guard: guard() });
             }
         }
-        guard.as_ref().map_or_else(Weak::new, Arc::downgrade)
+        first.as_ref().map_or_else(Weak::new, Arc::downgrade)
     }
 
     /// Returns `true` if the fence has passed. If a connection has moved in the meantime, its input
     /// may have escaped, so the workers are checked once more.
     fn advance_fence(&mut self, fence: &mut PendingFence) -> bool {
-        let handovers = &self.executor.server.workers.handovers;
+        let server = &self.executor.server;
         if fence.guard.strong_count() > 0 {
             return false;
         }
         std::sync::atomic::fence(Ordering::Acquire);
-        if fence.handovers.take().is_some_and(|it| it != handovers.count()) {
+        if fence.moves.take().is_some_and(|it| it != server.connection_moves()) {
             fence.guard = self.post_fence(true);
             return false;
         }
         self.fences.passed_at = self.fences.passed_at.max(fence.started_at);
+        let shared = &server.workers.fence;
+        // All workers read this time, so it advances in steps.
+        if self.executor.micros(fence.started_at.saturating_sub(shared.passed_at())) >= VALID_US / 4
+        {
+            shared.record_passed(fence.started_at);
+        }
         true
     }
 

@@ -83,6 +83,37 @@ fn message_does_not_overtake_a_subscription_on_a_delayed_worker() {
     }
 }
 
+/// With more than four workers that have connections, the publishers share their fences.
+#[test]
+fn shared_fence_waits_for_a_delayed_worker() {
+    let server = start(&["--threads", "12", "--connection-migration", "no"]);
+    let mut others = [(); 36].map(|()| server.client());
+    others.iter_mut().for_each(|client| _ = call(client, "PING"));
+    call(&mut others[0], "SUBSCRIBE other");
+    CASES.into_iter().for_each(|case| check_delayed_worker(&server, case));
+    thread::scope(|scope| {
+        for client in &mut others[1..] {
+            scope.spawn(move || (0..20).for_each(|_| assert_eq!(call(client, "PUBLISH a b"), ":0")));
+        }
+    });
+}
+
+/// A write needs a fence for the class of its own type.
+#[test]
+fn event_of_a_single_class_does_not_overtake_a_subscription() {
+    let server = start(&["--threads", "2", "--notify-keyspace-events", "El"]);
+    call(&mut server.client(), "SUBSCRIBE other");
+    let [subscriber, publisher] = &mut [(); 2].map(|()| server.client());
+    let is_lost = |_: &usize| {
+        // This passes a fence, which would be recent enough for a command of another class.
+        publish(publisher, &["PUBLISH a b"]);
+        send(subscriber, &["SUBSCRIBE __keyevent@0__:lpush"]);
+        publish(publisher, &["LPUSH list a"]);
+        count_messages(subscriber, "list") == 0
+    };
+    assert!((0..200).filter(is_lost).count() <= 2);
+}
+
 /// Regression test: a worker passed a migrated connection on, or released the fence, before it had read
 /// from that connection.
 #[test]
