@@ -58,7 +58,9 @@ impl Executor {
         let has_only_messages = self.effects.log.has_only_messages();
         if let Some(end) = self.server.append_to_log(&mut self.effects.log, self.worker_id) {
             self.log.write_offset = end;
-            self.worker.has_unpublished_writes = true;
+            // The journal alone needs no publishing, because the workers write it themselves.
+            self.worker.has_unpublished_writes |= self.server.engine.oplog.has_followers()
+                || self.server.engine.durable_offset.holds_replies();
             if has_only_messages && self.server.engine.durable_offset.waits_for_commit() {
                 // As with a keepalive, no reply waits for the commit of a message.
                 self.worker.needs_aof_write |= !self.server.engine.durable_offset.waits_for_fsync();

@@ -135,7 +135,11 @@ mod tests {
             (R::NO_LEASE, None),
         ] {
             let excluded = conditions.excluded_flags();
-            assert_eq!(excluded.map(|it| it.bits()), expected.map(|it| it.bits()), "{conditions:?}");
+            assert_eq!(
+                excluded.map(|it| it.bits()),
+                expected.map(|it| it.bits()),
+                "{conditions:?}"
+            );
         }
     }
 }

@@ -29,9 +29,11 @@ pub(super) struct WriteFailure {
 
 /// A write queue for a file that is in append mode, or positioned at its end.
 #[derive(Debug)]
+#[repr(C)]
 pub(super) struct Appender<F> {
-    file: F,
+    /// The only field that a write with an empty queue changes. See `AofWriter`.
     len: u64,
+    file: F,
     synced_len: u64,
     /// The unwritten buffers, and how many bytes of the first one have been written.
     queue: Vec<SharedBytes>,
@@ -63,32 +65,37 @@ impl<F: AppendTarget> Appender<F> {
         self.queue.iter().map(|part| part.len()).sum::<usize>() - self.head_written
     }
 
-    /// Writes all queued buffers. On failure, truncates the partial write and leaves the queue
-    /// unchanged.
-    pub(super) fn write(&mut self) -> Result<(), WriteFailure> {
-        let (mut written_bytes, mut skipped) = (0, self.head_written);
-        for part in &self.queue {
+    /// Writes all queued buffers, and then `more`. On failure, truncates the partial write and leaves
+    /// all of them in the queue.
+    pub(super) fn write(&mut self, more: Vec<SharedBytes>) -> Result<(), WriteFailure> {
+        let mut written_bytes = 0;
+        if let Err(error) = self.write_parts(&more, &mut written_bytes) {
+            more.into_iter().for_each(|part| self.push(part));
+            return Err(self.rollback_partial_write(written_bytes, error));
+        }
+        self.len += written_bytes as u64;
+        if !self.queue.is_empty() {
+            self.clear_queue();
+        }
+        Ok(())
+    }
+
+    fn write_parts(&mut self, more: &[SharedBytes], written_bytes: &mut usize) -> io::Result<()> {
+        let mut skipped = self.head_written;
+        for part in self.queue.iter().chain(more) {
             let mut rest = &part[std::mem::take(&mut skipped)..];
             while !rest.is_empty() {
                 match self.file.write(rest) {
-                    Ok(0) => {
-                        return Err(self.rollback_partial_write(
-                            written_bytes,
-                            io::ErrorKind::WriteZero.into(),
-                        ));
-                    }
+                    Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                     Ok(written) => {
-                        written_bytes += written;
+                        *written_bytes += written;
                         rest = &rest[written..];
                     }
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Err(error) => return Err(self.rollback_partial_write(written_bytes, error)),
+                    Err(error) => return Err(error),
                 }
             }
         }
-        self.len += written_bytes as u64;
-        self.queue.clear();
-        self.head_written = 0;
         Ok(())
     }
 
@@ -188,20 +195,26 @@ mod tests {
             batches in proptest::collection::vec(proptest::collection::vec(0usize..9, 0..5), 1..8),
             outcomes in proptest::collection::vec(proptest::option::weighted(0.7, 0usize..6), 0..20),
             truncate_fails: bool,
+            queued in 0usize..5,
         ) {
             let disk = FlakyDisk { content: b"old".to_vec(), outcomes, truncate_fails };
             let mut appender = Appender::new(disk, 3);
             let (mut all, mut number) = (b"old".to_vec(), 0u8);
             let mut ends = vec![3];
             for batch in batches {
-                for len in batch {
+                let mut more = Vec::new();
+                for (index, len) in batch.into_iter().enumerate() {
                     number += 1;
                     let part = vec![number; len];
                     all.extend_from_slice(&part);
-                    appender.push(part.into());
+                    if index < queued {
+                        appender.push(part.into());
+                    } else {
+                        more.push(part.into());
+                    }
                 }
                 ends.push(all.len());
-                let is_written = appender.write().is_ok();
+                let is_written = appender.write(more).is_ok();
                 let content = &appender.file.content;
                 prop_assert!(all.starts_with(content));
                 prop_assert_eq!(appender.len(), content.len() as u64);
@@ -209,7 +222,7 @@ mod tests {
                 prop_assert!(truncate_fails || ends.contains(&content.len()));
                 prop_assert!(!is_written || content.len() == all.len());
             }
-            while appender.write().is_err() {}
+            while appender.write(Vec::new()).is_err() {}
             prop_assert_eq!(&appender.file.content, &all);
         }
     }

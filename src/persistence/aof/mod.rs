@@ -28,6 +28,7 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::{JoinHandle, Thread};
 
+use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
 
 use crate::server::Server;
@@ -53,14 +54,9 @@ const LOCK_ATTEMPTS_MAX: u32 = 200;
 pub struct Aof {
     /// The syncer thread. `None` while the AOF is off.
     syncer: Mutex<Option<SyncerHandle>>,
-    /// The writer of the current incremental file. Locked only for the duration of a write.
-    writer: Mutex<Option<AofWriter>>,
+    write_line: CachePadded<WriteLine>,
     /// Schedules events for the latest writer.
     events: Mutex<Option<Sender<(u64, Event)>>>,
-    /// Whether a write may wait for the disk. Changed only while the writer is locked.
-    may_block: AtomicBool,
-    /// The log offset up to which all data has been written to the files.
-    written_offset: AtomicU64,
     /// The highest log offset that a `WAITAOF` has waited for, here or on the primary.
     requested_sync_offset: AtomicU64,
     is_on: AtomicBool,
@@ -79,11 +75,6 @@ pub struct Aof {
     pub rewrites: RewriteTracker,
     /// The size of all files except the current incremental file.
     closed_files_bytes: AtomicU64,
-    /// The size of the current incremental file, and how much of it has been fsynced.
-    incr_bytes: AtomicU64,
-    synced_bytes: AtomicU64,
-    /// The bytes that are queued but not yet written.
-    queued_bytes: AtomicU64,
     /// The size of all files after the last rewrite.
     base_bytes: AtomicU64,
     /// The number of fsyncs that took long enough to delay the next one.
@@ -93,6 +84,24 @@ pub struct Aof {
     /// The same for the write thread.
     writing_since_ms: AtomicU64,
 }
+
+/// The lock of the writer, and all that a write publishes. They fit into one cache line.
+#[derive(Debug, Default)]
+struct WriteLine {
+    /// The writer of the current incremental file. Locked only for the duration of a write.
+    writer: Mutex<Option<Box<AofWriter>>>,
+    /// Whether a write may wait for the disk. Changed only while the writer is locked.
+    may_block: AtomicBool,
+    /// The log offset up to which all data has been written to the files.
+    written_offset: AtomicU64,
+    /// The size of the current incremental file, and how much of it has been fsynced.
+    incr_bytes: AtomicU64,
+    synced_bytes: AtomicU64,
+    /// The bytes that are queued but not yet written.
+    queued_bytes: AtomicU64,
+}
+
+const _: () = assert!(size_of::<WriteLine>() <= 64);
 
 #[derive(Debug)]
 struct SyncerHandle {
@@ -170,11 +179,11 @@ impl Aof {
 
     pub fn sizes(&self) -> AofSizes {
         let get = |size: &AtomicU64| size.load(Ordering::Relaxed);
-        let (incr, synced) = (get(&self.incr_bytes), get(&self.synced_bytes));
+        let (incr, synced) = (get(&self.write_line.incr_bytes), get(&self.write_line.synced_bytes));
         AofSizes {
             current: get(&self.closed_files_bytes) + incr,
             base: get(&self.base_bytes),
-            queued: get(&self.queued_bytes),
+            queued: get(&self.write_line.queued_bytes),
             synced,
             unsynced: incr.saturating_sub(synced),
             delayed_syncs: get(&self.delayed_syncs),
@@ -272,10 +281,10 @@ impl Aof {
         let write_thread = std::thread::Builder::new().name("aof-write".into());
         write_thread.spawn(move || run_write_thread(&server, receiver))?;
         let has_base = syncer.temp_incr_name.is_none() && !self.is_journal();
-        self.written_offset.store(writer.written_offset(), Ordering::Release);
+        self.write_line.written_offset.store(writer.written_offset(), Ordering::Release);
         self.requested_sync_offset.store(0, Ordering::Release);
         *self.events.lock() = Some(writer.event_sender.clone());
-        *self.writer.lock() = Some(writer);
+        *self.write_line.writer.lock() = Some(Box::new(writer));
         let thread = std::thread::Builder::new().name("aof".into()).spawn(|| syncer.run())?;
         *self.syncer.lock() = Some(SyncerHandle { requests, thread, write_requests, location });
         self.has_base.store(has_base, Ordering::Release);
@@ -306,9 +315,9 @@ impl Aof {
             if !self.is_on() || self.written_offset() >= end {
                 return true;
             }
-            let writer = self.writer.try_lock();
+            let writer = self.write_line.writer.try_lock();
             // Checked after locking, because an fsync cannot start while the writer is locked.
-            if self.may_block.load(Ordering::Relaxed) {
+            if self.write_line.may_block.load(Ordering::Relaxed) {
                 break;
             }
             if let Some(mut writer) = writer {
@@ -329,7 +338,7 @@ impl Aof {
 
     /// Returns the log offset up to which all data has been written to the files.
     pub fn written_offset(&self) -> u64 {
-        self.written_offset.load(Ordering::Acquire)
+        self.write_line.written_offset.load(Ordering::Acquire)
     }
 
     /// Requests an early fsync of the log up to `offset`, under any `appendfsync` policy.

@@ -89,7 +89,7 @@ impl Aof {
     }
 
     fn lock_writer(&self) -> io::Result<MappedMutexGuard<'_, AofWriter>> {
-        MutexGuard::try_map(self.writer.lock(), Option::as_mut)
+        MutexGuard::try_map(self.write_line.writer.lock(), Option::as_deref_mut)
             .map_err(|_| io::Error::other("the log file was closed"))
     }
 }

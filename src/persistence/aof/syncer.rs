@@ -134,9 +134,10 @@ impl AofSyncer {
     fn with_writer<R>(&self, f: impl FnOnce(&mut AofWriter) -> R) -> R {
         f(Persistence::of(&self.server)
             .aof
+            .write_line
             .writer
             .lock()
-            .as_mut()
+            .as_deref_mut()
             .expect("the writer exists until the syncer stops"))
     }
 
@@ -470,7 +471,7 @@ impl AofSyncer {
             tracing::info!("Calling fsync() on the AOF file.");
             self.sync();
         }
-        *Persistence::of(&self.server).aof.writer.lock() = None;
+        *Persistence::of(&self.server).aof.write_line.writer.lock() = None;
         // The next writer does not know about this failure and would never clear it.
         self.server.status.set_aof_failure(None);
         if let Some(temp_incr_name) = &self.temp_incr_name {

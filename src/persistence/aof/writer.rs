@@ -44,7 +44,8 @@ pub(super) fn run_write_thread(server: &Server, requests: Receiver<()>) {
     let aof = &Persistence::of(server).aof;
     for () in requests {
         aof.writing_since_ms.store(monotonic_ms(), Ordering::Relaxed);
-        let is_written = aof.writer.lock().as_mut().is_none_or(|it| it.write_pending(server));
+        let is_written =
+            aof.write_line.writer.lock().as_mut().is_none_or(|it| it.write_pending(server));
         aof.writing_since_ms.store(0, Ordering::Relaxed);
         if !is_written {
             // The syncer retries.
@@ -55,15 +56,20 @@ pub(super) fn run_write_thread(server: &Server, requests: Receiver<()>) {
 }
 
 /// Copies the operation log to the current incremental file.
+///
+/// The workers take turns, so each cache line that a write changes moves between CPUs. A
+/// [plain](AofWriter::is_plain) write changes only the first one.
 #[derive(Debug)]
+#[repr(C, align(64))]
 pub(super) struct AofWriter {
-    log: Reader,
-    file: Appender<Arc<File>>,
-    /// Bytes read from the log but not yet queued for the file, and their log offset.
-    pending: VecDeque<SharedBytes>,
+    /// The log offset of `pending`.
     offset: u64,
     /// The log offset up to which all data has been written to the files.
     written_offset: u64,
+    file: Appender<Arc<File>>,
+    log: Reader,
+    /// Bytes read from the log but not yet queued for the file.
+    pending: VecDeque<SharedBytes>,
     /// The value of `written_offset` at the last trim.
     trimmed_offset: u64,
     /// Scheduled events, with the log offsets at which they apply.
@@ -120,7 +126,7 @@ fn log_annotation(id: ReplId, offset: u64) -> SharedBytes {
 /// reason takes effect before the first such command is logged.
 fn needs_own_header(server: &Server) -> bool {
     server.status.has_diverging_writes.load(Ordering::Relaxed)
-        || server.engine.store.outboxes.with_all(|all| all.iter().any(|it| it.is_capturing()))
+        || server.engine.store.outboxes.is_any_capturing()
 }
 
 /// An action that the writer performs when it reaches a log offset.
@@ -152,6 +158,7 @@ impl AofWriter {
         db: Option<u16>,
         repl_id: Option<ReplId>,
     ) -> Self {
+        log.stop_following();
         let offset = log.position();
         let mut file = Appender::new(Arc::new(file), len);
         db.into_iter().for_each(|db| file.push(select_command(db)));
@@ -216,14 +223,49 @@ impl AofWriter {
     /// Writes everything logged so far. Returns `false` on a write error.
     pub(super) fn write_pending(&mut self, server: &Server) -> bool {
         // Read all of it, so that the data ends at a transaction boundary.
-        self.pending.extend(self.log.read(usize::MAX));
+        let parts = self.log.read(usize::MAX);
         // An event is sent before the log grows past its offset, so this must come second.
-        self.events.extend(self.event_receiver.try_iter());
+        while let Ok(event) = self.event_receiver.try_recv() {
+            self.events.push_back(event);
+        }
+        let is_written = if self.is_plain(server) {
+            self.offset += parts.iter().map(|part| part.len() as u64).sum::<u64>();
+            self.write_queued(server, parts)
+        } else {
+            self.pending.extend(parts);
+            self.write_with_annotations(server)
+        };
+        if !is_written {
+            return false;
+        }
+        if self.written_offset - self.trimmed_offset >= TRIM_BYTES {
+            self.trimmed_offset = self.written_offset;
+            // Trimming preserves the replication backlog, if there is one.
+            server.trim_log();
+            if Persistence::of(server).aof.is_journal() {
+                journal::size_limit::check(server, self.file.len());
+            }
+        }
+        self.publish_state(server);
+        true
+    }
+
+    /// Returns `true` if what has just been read from the log goes to the file unchanged.
+    fn is_plain(&self, server: &Server) -> bool {
+        self.pending.is_empty()
+            && self.events.is_empty()
+            && !server.config.aof_timestamp_enabled.get()
+            && unknown_tag(server.config.send_unknown_extension.get()).is_none()
+            && !needs_own_header(server)
+    }
+
+    /// Writes `pending`, and performs the events in it. Returns `false` on a write error.
+    fn write_with_annotations(&mut self, server: &Server) -> bool {
         loop {
             let event = self.events.front().copied();
             let limit = event.map_or(u64::MAX, |(offset, _)| offset);
             self.enqueue_until(limit, server);
-            if !self.write_queued(server) {
+            if !self.write_queued(server, Vec::new()) {
                 return false;
             }
             if self.offset < limit {
@@ -260,15 +302,6 @@ impl AofWriter {
                 self.file.push(log_annotation(repl_id, self.offset));
             }
         }
-        if self.written_offset - self.trimmed_offset >= TRIM_BYTES {
-            self.trimmed_offset = self.written_offset;
-            // Trimming preserves the replication backlog, if there is one.
-            server.trim_log();
-            if Persistence::of(server).aof.is_journal() {
-                journal::size_limit::check(server, self.file.len());
-            }
-        }
-        self.publish_state(server);
         true
     }
 
@@ -326,29 +359,30 @@ impl AofWriter {
         Some(part.slice(0..len))
     }
 
-    /// Writes the queued bytes. Returns `false` on an error.
-    fn write_queued(&mut self, server: &Server) -> bool {
+    /// Writes the queued bytes, and then `more`. Returns `false` on an error.
+    fn write_queued(&mut self, server: &Server, mut more: Vec<SharedBytes>) -> bool {
         if self.discards_until.is_some() {
+            more.clear();
             self.file.clear_queue();
         }
         let started = Instant::now();
-        let result = self.file.write();
+        let result = self.file.write(more);
         let millis = started.elapsed().as_millis() as u64;
-        self.slow_write_at = match millis {
-            SLOW_WRITE_MS.. => Some(Instant::now()),
-            _ => self.slow_write_at.filter(|at| started - *at < SLOW_DISK_PERIOD),
-        };
+        if millis >= SLOW_WRITE_MS {
+            self.slow_write_at = Some(Instant::now());
+        } else if self.slow_write_at.is_some_and(|at| started - at >= SLOW_DISK_PERIOD) {
+            self.slow_write_at = None;
+        }
         if millis > 0 {
             server.diagnostics.record_latency(&server.config, "aof-write", millis, unix_ms());
         }
         match result {
             Ok(()) => {
                 self.written_offset = self.offset;
-                Persistence::of(server)
-                    .aof
-                    .written_offset
-                    .store(self.written_offset, Ordering::Release);
-                if std::mem::take(&mut self.write_failed) {
+                let line = &Persistence::of(server).aof.write_line;
+                line.written_offset.store(self.written_offset, Ordering::Release);
+                if self.write_failed {
+                    self.write_failed = false;
                     tracing::warn!("AOF write error looks solved. The server can write again.");
                     self.update_failure_state(server, None);
                 }
@@ -401,7 +435,7 @@ impl AofWriter {
         self.discards_until = Some(u64::MAX);
         Persistence::of(server).aof.is_abandoned.store(true, Ordering::SeqCst);
         journal::record_gap(server);
-        self.write_queued(server)
+        self.write_queued(server, Vec::new())
     }
 
     fn log_write_error(&mut self, file: &str, error: &str) {
@@ -459,10 +493,11 @@ impl AofWriter {
     /// Publishes what other threads read without locking the writer.
     fn publish_state(&self, server: &Server) {
         let aof = &Persistence::of(server).aof;
-        aof.may_block.store(self.is_syncing || self.slow_write_at.is_some(), Ordering::Relaxed);
-        aof.incr_bytes.store(self.file.len(), Ordering::Relaxed);
-        aof.synced_bytes.store(self.file.synced_len(), Ordering::Relaxed);
-        aof.queued_bytes.store(self.file.queued_bytes() as u64, Ordering::Relaxed);
+        let line = &aof.write_line;
+        line.may_block.store(self.is_syncing || self.slow_write_at.is_some(), Ordering::Relaxed);
+        line.incr_bytes.store(self.file.len(), Ordering::Relaxed);
+        line.synced_bytes.store(self.file.synced_len(), Ordering::Relaxed);
+        line.queued_bytes.store(self.file.queued_bytes() as u64, Ordering::Relaxed);
     }
 
     /// Returns the log offset up to which all data has been written to the files.

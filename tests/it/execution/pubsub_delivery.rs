@@ -93,7 +93,8 @@ fn shared_fence_waits_for_a_delayed_worker() {
     CASES.into_iter().for_each(|case| check_delayed_worker(&server, case));
     thread::scope(|scope| {
         for client in &mut others[1..] {
-            scope.spawn(move || (0..20).for_each(|_| assert_eq!(call(client, "PUBLISH a b"), ":0")));
+            scope
+                .spawn(move || (0..20).for_each(|_| assert_eq!(call(client, "PUBLISH a b"), ":0")));
         }
     });
 }

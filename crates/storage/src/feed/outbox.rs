@@ -42,6 +42,8 @@ pub struct Outboxes {
     has_backpressure: AtomicBool,
     /// Whether [`Outboxes::is_missing`] accepts any stream.
     has_missing: AtomicBool,
+    /// An outbox may be capturing. Until then, the AOF writer does not take the lock.
+    was_used: AtomicBool,
     pub unmarked_log: UnmarkedLog,
 }
 
@@ -190,6 +192,12 @@ impl Outboxes {
         self.has_missing.load(Relaxed) && self.state.lock().outboxes.iter().any(is_it)
     }
 
+    /// Returns `true` if any outbox [is capturing](Outbox::is_capturing).
+    #[inline]
+    pub fn is_any_capturing(&self) -> bool {
+        self.was_used.load(Relaxed) && self.with_all(|all| all.iter().any(Outbox::is_capturing))
+    }
+
     /// Calls `f` with all outboxes.
     pub fn with_all<R>(&self, f: impl FnOnce(&[Outbox]) -> R) -> R {
         f(&self.state.lock().outboxes)
@@ -204,6 +212,8 @@ impl Outboxes {
         append: impl FnOnce() -> u64,
     ) -> bool {
         let mut state = self.state.lock();
+        // The lock of the log shows this to whoever reads the messages.
+        self.was_used.store(true, Relaxed);
         self.apply(&mut state, messages, append());
         state.claim_task()
     }
@@ -319,6 +329,9 @@ impl Outboxes {
 
     /// Updates what can be read without the lock.
     fn publish(&self, state: &mut State) {
+        if !state.outboxes.is_empty() {
+            self.was_used.store(true, Relaxed);
+        }
         for Outbox { records, bytes, memory, .. } in &state.outboxes {
             memory.set(bytes + records.capacity() * size_of::<(Arc<[u8]>, u64)>());
         }

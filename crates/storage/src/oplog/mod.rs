@@ -24,10 +24,10 @@ mod unit;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 
 use crossbeam_utils::CachePadded;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 pub use annotation::Annotation;
 pub use decoder::{DecodeError, LogDecoder, LogFormat, Record, RecordBatch, RecordKind};
@@ -58,17 +58,42 @@ const HEAD_BYTES_MAX: usize = 64;
 pub struct Oplog {
     is_enabled: AtomicBool,
     logs_messages: AtomicBool,
-    /// Memory used by `tail`, readable without its lock.
+    /// The number of readers that must be told of new data. It grows only while the tail is locked.
+    followers: AtomicUsize,
+    /// Memory used by the tail, readable without its lock.
     heap_bytes: CachePadded<AtomicU64>,
-    end: CachePadded<AtomicU64>,
-    tail: CachePadded<Mutex<Tail>>,
+    append_line: CachePadded<AppendLine>,
     readers: CachePadded<Mutex<Vec<Arc<ReaderState>>>>,
     spill_writer: Mutex<SpillWriter>,
 }
 
+/// All that an append writes besides the data. It fits into one cache line.
+#[derive(Debug, Default)]
+struct AppendLine {
+    tail: Mutex<Tail>,
+    /// [`Tail::end`], readable without the lock.
+    end: AtomicU64,
+}
+
+const _: () = assert!(size_of::<AppendLine>() <= 64);
+
 /// The retained part of the log.
 #[derive(Debug, Default)]
 struct Tail {
+    /// The newest chunk, which is still being appended to. Closed chunks are immutable.
+    open_chunk: Vec<u8>,
+    /// The end offset of the last closed chunk.
+    closed_end: u64,
+    /// The database selected at the end of the log. `None` forces a `SELECT` before the next
+    /// command.
+    db: Option<u16>,
+    closed: Box<ClosedChunks>,
+}
+
+/// The part of the [`Tail`] that most appends do not change.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct ClosedChunks {
     /// Closed chunks, each with its end offset.
     chunks: VecDeque<(u64, Chunk)>,
     /// Memory used by `chunks`, in bytes.
@@ -79,15 +104,8 @@ struct Tail {
     trimmed: u64,
     /// Chunks that end at or before this offset are in spill files.
     spilled_end: u64,
-    /// The newest chunk, which is still being appended to. Closed chunks are immutable.
-    open_chunk: Vec<u8>,
-    /// The end offset of the last closed chunk.
-    closed_end: u64,
     /// The length of the last open chunk, which predicts that of the next one.
     last_open_len: usize,
-    /// The database selected at the end of the log. `None` forces a `SELECT` before the next
-    /// command.
-    db: Option<u16>,
 }
 
 impl Tail {
@@ -97,7 +115,7 @@ impl Tail {
 
     /// Returns the lowest offset at which a new reader can start.
     fn first_readable(&self) -> u64 {
-        self.start.max(self.trimmed)
+        self.closed.start.max(self.closed.trimmed)
     }
 
     /// Reserves `len` bytes in the open chunk, starting a new chunk if necessary.
@@ -107,7 +125,7 @@ impl Tail {
         }
         let needed = self.open_chunk.len() + len;
         if needed > self.open_chunk.capacity() {
-            let wanted = self.last_open_len.max(2 * self.open_chunk.capacity());
+            let wanted = self.closed.last_open_len.max(2 * self.open_chunk.capacity());
             let capacity = wanted.clamp(needed, CHUNK_BYTES.max(needed));
             self.open_chunk.reserve_exact(capacity - self.open_chunk.len());
         }
@@ -116,7 +134,7 @@ impl Tail {
     fn close_chunk(&mut self) {
         if !self.open_chunk.is_empty() {
             let open = std::mem::take(&mut self.open_chunk);
-            self.last_open_len = open.len();
+            self.closed.last_open_len = open.len();
             self.add_chunk(open, 0);
         }
     }
@@ -130,19 +148,19 @@ impl Tail {
         let buffer = SharedBytes::from(buffer);
         let bytes = buffer.slice(start..buffer.len());
         self.closed_end += bytes.len() as u64;
-        self.chunk_bytes += bytes.heap_bytes();
-        self.chunks.push_back((self.closed_end, Chunk::Memory(bytes)));
+        self.closed.chunk_bytes += bytes.heap_bytes();
+        self.closed.chunks.push_back((self.closed_end, Chunk::Memory(bytes)));
     }
 
     /// Removes the chunks that end at or before `offset`. The caller frees them after unlocking.
     fn take_before(&mut self, offset: u64) -> Vec<(u64, Chunk)> {
         let mut chunks = Vec::new();
-        while let Some((end, chunk)) = self.chunks.front()
+        while let Some((end, chunk)) = self.closed.chunks.front()
             && *end <= offset
         {
-            self.start = *end;
-            self.chunk_bytes -= chunk.heap_bytes();
-            chunks.extend(self.chunks.pop_front());
+            self.closed.start = *end;
+            self.closed.chunk_bytes -= chunk.heap_bytes();
+            chunks.extend(self.closed.chunks.pop_front());
         }
         chunks
     }
@@ -179,7 +197,7 @@ impl Oplog {
     /// Forces a `SELECT` before the next command, so that a reader can start at the current end.
     /// Returns that offset. The caller holds all shards.
     pub fn force_select(&self) -> u64 {
-        let mut tail = self.tail.lock();
+        let mut tail = self.lock_tail();
         tail.db = None;
         tail.end()
     }
@@ -189,41 +207,54 @@ impl Oplog {
         self.heap_bytes.load(Ordering::Relaxed)
     }
 
+    /// Returns `true` if an append must be followed by [`Oplog::wake_readers`]. Call it after the
+    /// append: a reader that is not counted then finds the data by itself.
+    #[inline]
+    pub fn has_followers(&self) -> bool {
+        self.followers.load(Ordering::Relaxed) > 0
+    }
+
+    #[inline]
+    fn lock_tail(&self) -> MutexGuard<'_, Tail> {
+        self.append_line.tail.lock()
+    }
+
     /// Updates the atomic copies of the end offset and memory usage. Returns the end offset.
     fn publish(&self, tail: &Tail) -> u64 {
-        let bytes = tail.chunk_bytes + tail.open_chunk.capacity();
+        let bytes = tail.closed.chunk_bytes + tail.open_chunk.capacity();
         // All workers read this value, and it rarely changes.
         if self.heap_bytes() != bytes as u64 {
             self.heap_bytes.store(bytes as u64, Ordering::Relaxed);
         }
         let end = tail.end();
-        self.end.store(end, Ordering::Release);
+        self.append_line.end.store(end, Ordering::Release);
         end
     }
 
     /// Returns the end offset and the database selected there (`None` if a `SELECT` will follow).
     pub fn end_and_db(&self) -> (u64, Option<u16>) {
-        let tail = self.tail.lock();
+        let tail = self.lock_tail();
         (tail.end(), tail.db)
     }
 
     /// Returns the offset after the last byte.
     pub fn end(&self) -> u64 {
-        self.end.load(Ordering::Acquire)
+        self.append_line.end.load(Ordering::Acquire)
     }
 
     /// Returns the lowest offset at which a new reader can start.
     pub fn start(&self) -> u64 {
-        self.tail.lock().first_readable()
+        self.lock_tail().first_readable()
     }
 
     /// Discards the log and continues at `offset`, to adopt the offsets of another server. All
     /// readers are cut off.
     pub fn restart(&self, offset: u64) {
         let mut readers = self.readers.lock();
-        let mut tail = self.tail.lock();
+        let mut tail = self.lock_tail();
         readers.iter().for_each(|state| state.is_cut_off.store(true, Ordering::Release));
-        *tail = Tail { start: offset, closed_end: offset, ..Tail::default() };
+        *tail = Tail { closed_end: offset, ..Tail::default() };
+        tail.closed.start = offset;
         self.publish(&tail);
         drop(tail);
         readers.drain(..).for_each(|state| (state.waker)());
@@ -232,7 +263,7 @@ impl Oplog {
     /// Appends a worker's writes while it still holds their latches. Returns the new end offset.
     /// The caller later wakes the readers with [`Oplog::wake_readers`].
     pub fn append(&self, pending_writes: &mut PendingWrites) -> u64 {
-        let mut tail = self.tail.lock();
+        let mut tail = self.lock_tail();
         let tail = &mut *tail;
         let is_large = pending_writes.len() >= LARGE_RECORD_BYTES;
         tail.reserve(HEAD_BYTES_MAX + if is_large { 0 } else { pending_writes.len() });
@@ -250,7 +281,7 @@ impl Oplog {
     /// Appends bytes verbatim, such as the stream received from a primary or a `PING`. Returns the
     /// new end offset.
     pub fn append_raw(&self, bytes: &[u8]) -> u64 {
-        let mut tail = self.tail.lock();
+        let mut tail = self.lock_tail();
         for part in bytes.chunks(CHUNK_BYTES) {
             if part.len() < CLOSE_CHUNK_BYTES_MIN {
                 tail.reserve(part.len());
@@ -284,11 +315,11 @@ impl Oplog {
     pub fn trim(&self, backlog_bytes: u64) {
         let readers = self.readers.lock();
         let min_position = readers.iter().map(|state| state.position.load(Ordering::Acquire)).min();
-        let mut tail = self.tail.lock();
+        let mut tail = self.lock_tail();
         let end = tail.end();
         let limit = end.saturating_sub(backlog_bytes).min(min_position.unwrap_or(end));
         let chunks = tail.take_before(limit);
-        tail.trimmed = tail.trimmed.max(limit);
+        tail.closed.trimmed = tail.closed.trimmed.max(limit);
         self.publish(&tail);
         drop((tail, readers, chunks));
     }
@@ -296,7 +327,7 @@ impl Oplog {
     /// Frees the chunks before `offset`, and cuts off the readers that have not reached it.
     pub fn discard_before(&self, offset: u64) {
         let mut readers = self.readers.lock();
-        let mut tail = self.tail.lock();
+        let mut tail = self.lock_tail();
         let is_behind =
             |state: &mut Arc<ReaderState>| state.position.load(Ordering::Acquire) < offset;
         let behind: Vec<_> = readers.extract_if(.., is_behind).collect();
@@ -328,12 +359,13 @@ impl Oplog {
     ) -> Result<Reader, OutOfRange> {
         // Holding the reader list prevents a concurrent trim.
         let mut readers = self.readers.lock();
-        let tail = self.tail.lock();
+        let tail = self.lock_tail();
         if !(tail.first_readable()..=tail.end()).contains(&offset) {
             return Err(OutOfRange);
         }
         let state = Arc::new(ReaderState::new(offset, waker));
         readers.push(state.clone());
+        self.followers.fetch_add(1, Ordering::Relaxed);
         Ok(Reader::new(self.clone(), state))
     }
 }
@@ -426,6 +458,20 @@ mod tests {
                 assert!(heap < end + end / 8, "{heap} for {end}: {len}, {is_read}");
             }
         }
+    }
+
+    #[test]
+    fn reader_needs_no_wakeups_from_when_it_polls_until_it_sleeps() {
+        let oplog = Arc::new(Oplog::default());
+        assert!(!oplog.has_followers());
+        let reader = oplog.read_from(0, || {}).expect("offset 0 is retained");
+        assert!(oplog.has_followers());
+        reader.stop_following();
+        assert!(!oplog.has_followers());
+        assert!(reader.try_sleep() && reader.try_sleep());
+        assert!(oplog.has_followers());
+        drop(reader);
+        assert!(!oplog.has_followers());
     }
 
     /// An idle reader is woken when data is appended, and never sleeps while data is unread.

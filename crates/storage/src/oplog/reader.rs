@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
+use crossbeam_utils::CachePadded;
 use tsubame_base::shared_bytes::SharedBytes;
 
 use super::Oplog;
@@ -16,7 +17,9 @@ pub(super) const CLOSE_CHUNK_BYTES_MIN: usize = 16 * 1024;
 /// The state that a reader shares with the log.
 pub(super) struct ReaderState {
     /// All data before this offset has been read.
-    pub(super) position: AtomicU64,
+    pub(super) position: CachePadded<AtomicU64>,
+    /// The reader counts for [`Oplog::has_followers`].
+    is_follower: AtomicBool,
     /// The reader is waiting to be woken when more data arrives.
     is_idle: AtomicBool,
     /// The log no longer contains the data that follows `position`.
@@ -27,7 +30,8 @@ pub(super) struct ReaderState {
 impl ReaderState {
     pub(super) fn new(offset: u64, waker: impl Fn() + Send + Sync + 'static) -> Self {
         Self {
-            position: AtomicU64::new(offset),
+            position: AtomicU64::new(offset).into(),
+            is_follower: AtomicBool::new(true),
             is_idle: AtomicBool::new(false),
             is_cut_off: AtomicBool::new(false),
             waker: Box::new(waker),
@@ -79,14 +83,14 @@ impl Reader {
     /// Reads the available data, up to about `max` bytes. Returns an empty vector if there is no
     /// new data or the reader has been cut off.
     pub fn read(&mut self, max: usize) -> Vec<SharedBytes> {
-        let mut tail = self.log.tail.lock();
+        let mut tail = self.log.lock_tail();
         if self.is_cut_off() {
             return Vec::new();
         }
         let mut position = self.position();
-        let first = tail.chunks.partition_point(|(end, _)| *end <= position);
+        let first = tail.closed.chunks.partition_point(|(end, _)| *end <= position);
         let (mut parts, mut bytes) = (Vec::new(), 0);
-        for (end, chunk) in tail.chunks.range(first..) {
+        for (end, chunk) in tail.closed.chunks.range(first..) {
             if bytes >= max {
                 break;
             }
@@ -105,7 +109,7 @@ impl Reader {
                 parts.push(Chunk::Memory(tail.open_chunk[skip..].to_vec().into()));
             } else {
                 tail.close_chunk();
-                let (_, chunk) = tail.chunks.back().expect("a chunk was just closed");
+                let (_, chunk) = tail.closed.chunks.back().expect("a chunk was just closed");
                 parts.push(chunk.slice(skip, usize::MAX));
             }
             position = tail.end();
@@ -128,9 +132,21 @@ impl Reader {
         }
     }
 
+    /// Declares that the reader needs no wake-ups, until its next [`Reader::try_sleep`].
+    pub fn stop_following(&self) {
+        if self.state.is_follower.swap(false, Ordering::Relaxed) {
+            self.log.followers.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
     /// Marks the reader as idle, so that it is woken when data arrives. Returns `false` if data is
     /// already available.
     pub fn try_sleep(&self) -> bool {
+        if !self.state.is_follower.swap(true, Ordering::Relaxed) {
+            // Either a writer sees the count, or this thread sees its data below.
+            let _tail = self.log.lock_tail();
+            self.log.followers.fetch_add(1, Ordering::Relaxed);
+        }
         self.state.is_idle.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
         if self.end() == self.position() {
@@ -143,6 +159,7 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
+        self.stop_following();
         self.log.readers.lock().retain(|other| !Arc::ptr_eq(other, &self.state));
     }
 }

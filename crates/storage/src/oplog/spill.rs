@@ -52,14 +52,14 @@ impl Chunk {
 impl Tail {
     /// Returns the retained bytes in memory and on disk.
     fn sizes(&self) -> (u64, u64) {
-        let on_disk = self.spilled_end.saturating_sub(self.start);
-        (self.end() - self.start - on_disk, on_disk)
+        let on_disk = self.closed.spilled_end.saturating_sub(self.closed.start);
+        (self.end() - self.closed.start - on_disk, on_disk)
     }
 
     /// Returns the index, end offset and bytes of the oldest closed chunk that is in memory.
     fn oldest_in_memory(&self) -> Option<(usize, u64, SharedBytes)> {
-        let index = self.chunks.partition_point(|(end, _)| *end <= self.spilled_end);
-        match self.chunks.get(index)? {
+        let index = self.closed.chunks.partition_point(|(end, _)| *end <= self.closed.spilled_end);
+        match self.closed.chunks.get(index)? {
             (end, Chunk::Memory(bytes)) => Some((index, *end, bytes.clone())),
             (_, Chunk::Disk(_)) => None,
         }
@@ -69,7 +69,7 @@ impl Tail {
 impl Oplog {
     /// Returns the retained bytes in memory and on disk.
     pub fn sizes(&self) -> (u64, u64) {
-        self.tail.lock().sizes()
+        self.lock_tail().sizes()
     }
 
     /// Moves the oldest chunks to disk until at most `memory_max` bytes are left in memory. Chunks
@@ -89,7 +89,7 @@ impl Oplog {
     ) -> io::Result<()> {
         let mut writer = self.spill_writer.lock();
         loop {
-            let tail = self.tail.lock();
+            let tail = self.lock_tail();
             let oldest = tail.oldest_in_memory().filter(|_| tail.sizes().0 > memory_max);
             drop(tail);
             let Some((_, _, bytes)) = oldest.filter(|(_, end, _)| *end <= offset_max) else {
@@ -97,14 +97,14 @@ impl Oplog {
             };
             let extent = writer.append(area, &bytes)?;
             account(Box::new(move || {
-                let mut tail = self.tail.lock();
+                let mut tail = self.lock_tail();
                 // The chunk may have been trimmed during the write, or the log restarted.
                 if let Some((index, end, current)) = tail.oldest_in_memory()
                     && current.as_ptr() == bytes.as_ptr()
                 {
-                    tail.chunks[index].1 = Chunk::Disk(extent);
-                    tail.chunk_bytes -= bytes.heap_bytes();
-                    tail.spilled_end = end;
+                    tail.closed.chunks[index].1 = Chunk::Disk(extent);
+                    tail.closed.chunk_bytes -= bytes.heap_bytes();
+                    tail.closed.spilled_end = end;
                     self.publish(&tail);
                 }
             }));
@@ -113,7 +113,7 @@ impl Oplog {
 
     /// Frees the spill files, and cuts off the readers that still need them.
     pub fn discard_spilled(&self) {
-        let spilled_end = self.tail.lock().spilled_end;
+        let spilled_end = self.lock_tail().closed.spilled_end;
         self.discard_before(spilled_end);
     }
 }

@@ -102,7 +102,10 @@ mod tests {
             set_stripe(worker);
             counter.add([3, -1]);
         }
-        assert_eq!([counter.exact(0), counter.exact(1), counter.central[0].load(SeqCst)], [24, -8, 0]);
+        assert_eq!(
+            [counter.exact(0), counter.exact(1), counter.central[0].load(SeqCst)],
+            [24, -8, 0]
+        );
         counter.centralize();
         counter.add([1, 0]);
         assert_eq!([counter.exact(0), counter.central[0].load(SeqCst)], [25, 1]);

@@ -27,8 +27,8 @@ use super::compact::{
 };
 use super::{Entry, HAS_TRAILER, Occasion};
 use crate::object::Template;
-use crate::object::template_cache::CachedTemplate;
 use crate::object::obj::{Obj, ObjType, Typed, WrongType};
+use crate::object::template_cache::CachedTemplate;
 
 /// A larger hash would take long to expand.
 const LISTPACK_BYTES_MAX: usize = 4096;
