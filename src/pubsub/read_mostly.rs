@@ -6,12 +6,14 @@ use crossbeam_utils::CachePadded;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tsubame_storage::stats::stripe;
 
+type Handle<T> = Mutex<Option<Arc<T>>>;
+
 /// A value that each worker reads through a *handle* of its own. A writer takes the handles away, so
 /// its cost follows the number of workers that have read since the last write.
 #[derive(Debug)]
 pub(super) struct ReadMostly<T> {
     value: RwLock<Arc<T>>,
-    handles: Box<[CachePadded<Mutex<Option<Arc<T>>>>]>,
+    handles: Box<[CachePadded<Handle<T>>]>,
     /// The indexes of the handles that are set.
     lent: Mutex<Vec<usize>>,
 }

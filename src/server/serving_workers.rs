@@ -1,7 +1,7 @@
 //! The workers that have connections or may be getting one. A fence ignores all others.
 //!
-//! A worker is a member while it is awake, because it may accept a connection or pass one on. It
-//! leaves between two iterations of its loop if it has none. A worker that passes a connection on
+//! A worker is a member while it is awake, because it may pass a connection on. It leaves between two
+//! iterations of its loop if it has none and does not listen. A worker that passes a connection on
 //! adds the target first.
 
 use std::sync::atomic::AtomicU64;
@@ -21,9 +21,11 @@ pub struct ServingWorkers {
 }
 
 impl ServingWorkers {
+    /// Returns the set of all workers.
     pub fn new(workers: usize) -> Self {
+        let word = |first: usize| AtomicU64::new(u64::MAX >> (64 - (workers - first).min(64)));
         Self {
-            words: (0..workers.div_ceil(64)).map(|_| CachePadded::default()).collect(),
+            words: (0..workers).step_by(64).map(word).map(CachePadded::new).collect(),
             arrivals: AtomicU64::new(0),
             changing: Mutex::new(()),
         }
@@ -79,6 +81,8 @@ mod tests {
     #[test]
     fn only_a_worker_without_connections_leaves() {
         let serving = ServingWorkers::new(130);
+        assert!(serving.iter().eq(0..130));
+        (0..130).for_each(|worker| serving.remove_if(worker, || true));
         [0, 63, 64, 129, 64].into_iter().for_each(|worker| serving.insert(worker));
         serving.remove_if(63, || true);
         serving.remove_if(64, || false);

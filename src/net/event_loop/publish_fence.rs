@@ -163,10 +163,16 @@ impl EventLoop {
     #[inline]
     pub(super) fn publish_input_state(&self) {
         self.publish_has_input();
-        if self.conns.len() == 0 && self.pending_listeners.is_empty() {
+        if self.conns.len() == 0 && !self.may_accept() {
             let (workers, me) = (&self.executor.server.workers, self.executor.worker_id);
             workers.serving.remove_if(me, || workers.conn_counts[me].load(Ordering::Relaxed) == 0);
         }
+    }
+
+    /// Returns `true` if a new connection may be visible only in the poll of this worker.
+    #[inline]
+    fn may_accept(&self) -> bool {
+        !self.listeners.is_empty() || !self.pending_listeners.is_empty()
     }
 
     #[inline]
