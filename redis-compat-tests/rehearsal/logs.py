@@ -70,7 +70,7 @@ SLOTS_MOVE = (FEED_DELAYED + "(TRYAGAIN|no node serves the slot|.* replied: -?(M
 # A node that joins or leaves knows only some of the slots.
 UNCOVERED = ("Cluster state changed: fail", "Cluster is currently down: At least one hash slot")
 REMOVED = (*UNCOVERED, "Clusterbus handshake timeout", "Refusing the removed node",
-           "No answer to CLUSTER MEET",
+           "No answer to CLUSTER MEET", "Refusing a node at .*cannot prove the password",
            SYNC_FAILED + "the primary replied to .* The primary does not know this node")
 CLUSTER_FAILOVER = (*ROLE_CHANGE, *SLOTS_MOVE, "Manual failover timed out", "Failover auth denied")
 CLUSTER_NODE_DOWN = (*CLUSTER_FAILOVER, *NODE_DOWN, *UNCOVERED,

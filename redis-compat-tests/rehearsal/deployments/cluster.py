@@ -61,8 +61,15 @@ class Cluster(Deployment):
 
     def attach(self, replicas: list[Node], primaries: list[Node]) -> None:
         for replica, primary in zip(replicas, primaries, strict=True):
+            primary_id = primary.client.cluster("myid")
+            if replica.is_redis and not primary.is_redis:
+                # Redis cannot prove the password, so a member has to introduce it.
+                primary.cli("cluster meet", replica.host, replica.port)
+                self.site.wait(f"{replica} has been added", lambda: "OK" in replica.cli(
+                    "cluster replicate", primary_id, expect=None), 0.5)
+                continue
             add = ["--cluster add-node", replica.address, primary.address, "--cluster-slave",
-                   "--cluster-master-id", primary.client.cluster("myid")]
+                   "--cluster-master-id", primary_id]
             self.site.wait(f"{replica} has been added",
                            lambda: "added correctly" in self.site.redis_cli(*add, expect=None), 0.5)
         self.nodes += replicas
