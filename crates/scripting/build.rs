@@ -5,8 +5,10 @@
 use std::env;
 
 /// With hidden symbols, the compiler can inline one function of Lua's API into another. A fused
-/// multiply-add would give `%` other results on ARM64.
-const FLAGS: &str = r#"-Isrc/lua -DLUA_USER_H="user.h" -fvisibility=hidden -ffp-contract=off"#;
+/// multiply-add would give `%` other results on ARM64. Lua's index checks rely on integers that wrap
+/// around.
+const FLAGS: &str =
+    r#"-Isrc/lua -DLUA_USER_H="user.h" -fvisibility=hidden -ffp-contract=off -fwrapv"#;
 
 #[expect(unsafe_code, reason = "`lua-src` takes compiler flags only from the environment")]
 fn main() {
@@ -17,7 +19,7 @@ fn main() {
     // SAFETY: there is no other thread.
     unsafe { env::set_var("CFLAGS", format!("{FLAGS} {}", flags.join(" "))) };
     let lua = lua_src::Build::new().opt_level("3").build(lua_src::Lua51);
-    for header in ["user.h", "numbers.h", "watch.h"] {
+    for header in ["user.h", "coroutines.h", "interning.h", "numbers.h", "watch.h"] {
         println!("cargo:rerun-if-changed=src/lua/{header}");
     }
     println!("cargo:rustc-link-search=native={}", lua.lib_dir().display());

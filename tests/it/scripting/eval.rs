@@ -374,6 +374,43 @@ fn numbers_set_by_scripts_stay_embstr_until_incremented() {
     assert_eq!(get_integer(&mut client, "{k}b"), 1235);
 }
 
+/// Regression test: Lua hashed at most 32 bytes, so similar strings took quadratic time.
+#[test]
+fn every_byte_of_a_string_affects_its_hash() {
+    // In a table with two slots, the order of two keys with one hash is that of their insertion.
+    let script = "
+        local function is_hashed(text, at)
+            for byte = 0, 255 do
+                local other = text:sub(1, at - 1) .. string.char(byte) .. text:sub(at + 1)
+                local first, second = {[text] = 1, [other] = 1}, {[other] = 1, [text] = 1}
+                if other ~= text and next(first) == next(second) then return true end
+            end
+        end
+        local ignored = 0
+        for _, len in ipairs({32, 33, 47, 48, 49, 80, 333}) do
+            for at = 1, len do
+                if not is_hashed(string.rep('k', len), at) then ignored = ignored + 1 end
+            end
+        end
+        return ignored";
+    let server = start("1", &[]);
+    assert_eq!(eval(&mut server.client(), script, &[], &[]), ":0");
+}
+
+/// Regression test: no coroutine ran for enough instructions to call the hook.
+#[test]
+fn script_of_many_short_coroutines_can_be_killed() {
+    let server = start("1", &["--busy-reply-threshold", "10"]);
+    let (mut runner, client) = (server.client(), &mut server.client());
+    let script = "local function fork(depth) \
+        for _ = 1, math.min(depth, 2) do coroutine.resume(coroutine.create(fork), depth - 1) end \
+        end while true do fork(40) end";
+    let running = thread::spawn(move || eval(&mut runner, script, &[], &[]));
+    wait_until("the script is busy", || call(client, "PING") == BUSY);
+    assert_replies(client, &[("SCRIPT KILL", "+OK")]);
+    assert_eq!(running.join().expect("the script ends"), KILLED);
+}
+
 /// The Lua stack allows 8000 values per call. The reply must not use up any of them.
 #[test]
 fn redis_call_accepts_as_many_arguments_as_lua_can_pass() {

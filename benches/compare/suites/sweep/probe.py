@@ -142,6 +142,7 @@ class Probe:
 
         def for_each_input(match: re.Match) -> str:
             return " ".join(match[1].replace("#j", str(j)).replace("#J", str(j + 1))
+                            .replace("#url", values.url(j))
                             .replace("#member", values.member(j % n)) for j in range(k))
 
         text = re.sub(r"\[\[ (.*?) \]\]", for_each_input, text).replace("~", "~ ")

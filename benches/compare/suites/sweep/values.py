@@ -12,6 +12,22 @@ def member(index: int) -> str:
     return f"m{index:06}"
 
 
+def cache_key(index: int) -> str:
+    """Like `url` and `job`, a long string that differs from the others only in an ID."""
+    return f"myapp:production:cache:v2:tenant:acme:products:{1_000_000 + index}:details:en-GB"
+
+
+def url(index: int) -> str:
+    return (f"https://www.example.com/catalog/item?id={1_000_000 + index}&utm_source=newsletter"
+            "&utm_medium=email&utm_campaign=spring_sale&lang=en-GB")
+
+
+def job(index: int) -> str:
+    return (f'{{"class":"OrderMailer","queue":"default","args":[{1_000_000 + index}],"retry":true,'
+            '"template":"orders/confirmation","tags":["mail","transactional"],'
+            '"context":{"shop":"example-shop-eu-west","channel":"web","release":"11.4"}}')
+
+
 def batches(prefix: tuple, elements):
     elements = iter(elements)
     while batch := list(islice(elements, BATCH_ELEMENTS)):
@@ -117,6 +133,10 @@ VALUES = {
     "bitmap": lambda key, n: [("SETBIT", key, 80 * n, 1)],
     "hll": collection("PFADD", only_member),
     "list": collection("RPUSH", only_member),
+    "jobs": collection("RPUSH", lambda i, _: (job(i),)),
+    "urls": collection("SADD", lambda i, _: (url(i),)),
+    "cachekeys": collection("ZADD", lambda i, _: (0, cache_key(i))),
+    "pages": collection("HSET", lambda i, _: (url(i), job(i))),
     "numbers": collection("RPUSH", lambda i, n: (i * 7919 % n,)),
     "hash": collection("HSET", lambda i, _: (member(i), i)),
     "set": collection("SADD", only_member),

@@ -8,7 +8,7 @@ runs STAND-IN if it lacks the command, and only the growth is then judged.
 
     A ; B        two commands
     <A|B>        one workload for each choice; choices with the same text are made together
-    [[ A ]]      A for each input, with the numbers `#j`, `#J` (from 1) and `#member`
+    [[ A ]]      A for each input, with the numbers `#j`, `#J` (from 1), `#member` and `#url`
     %list        a value of values.py; `%list.small` and `%list.#j` always have 10 elements
     %tmp...      a key that is deleted afterwards
     #n #h        the number of elements, and half of it
@@ -89,6 +89,10 @@ MULTI ; [[ LSET %list #h #mid ; SETRANGE %string #j x ; XLEN %stream ; ]] EXEC
 EVAL 'for _,key in ipairs(KEYS) do redis.call("SET",key,1) end' #k [[ %tmp:#j ]]
 EVAL 'for _,key in ipairs(ARGV) do redis.call("SET",key,1) end' 0 [[ %tmp:#j ]]
 EVAL 'for i=1,#k do redis.call("SETBIT",KEYS[1],i,0) end' 1 %bitmap
+EVAL 'return table.getn(ARGV)' 0 [[ #url ]]
+<LRANGE %jobs 0 -1|LPOS %jobs none|SMEMBERS %urls|ZRANGE %cachekeys 0 -1|HGETALL %pages>
+<SMISMEMBER %urls|HMGET %pages|ZMSCORE %cachekeys> [[ #url ]]
+SORT %<jobs|urls> ALPHA LIMIT 0 5
 EXPIRE %LONG 100000 ; PERSIST %LONG
 RENAME %LONG %tmp ; RENAME %tmp %LONG
 MEMORY USAGE %LONG

@@ -7,14 +7,6 @@
 
 #if defined(lvm_c) || defined(lapi_c)
 
-/* lua.h repeats these below, too late for the internal headers. */
-typedef LUA_NUMBER lua_Number;
-typedef struct lua_Debug lua_Debug;
-typedef void (*lua_Hook)(lua_State *L, lua_Debug *ar);
-
-#include "lgc.h"
-#include "lstate.h"
-
 /*
  * The one bit of `marked` that the collector neither uses nor clears. In the main thread, it means
  * that a watched object has been written.
