@@ -9,6 +9,8 @@ use tsubame_types::codec::{self, DICTIONARY_HEADER_BYTES_MAX, PreparedDictionary
 use tsubame_types::shared_text::{self, SampleSlice};
 use zstd::zstd_safe::CDict;
 
+use super::stripes::Stripes;
+
 /// Level 3 saves 4% more than level 1. Below this memory limit, its larger tables take more than
 /// that.
 const LEVEL_3_LIMIT_BYTES_MIN: u64 = 10 << 20;
@@ -29,14 +31,12 @@ const OBSOLETE_VALUES_MAX: i64 = 4096;
 /// Limits the attempts for values that only their own dictionary compresses well.
 const MOVES_MAX: i64 = 4 * OBSOLETE_VALUES_MAX;
 
-/// What is needed to decompress values. Each of them holds a reference.
+/// What is needed to decompress values.
 pub(crate) struct Dictionary {
     pub(crate) prepared: PreparedDictionary,
-    pub(crate) values: AtomicI64,
-    /// Those of the values that are hashes.
-    pub(crate) hashes: AtomicI64,
-    /// The original size of the values minus that of their payloads.
-    pub(crate) saved_bytes: AtomicI64,
+    /// A value is counted in the stripe of the thread that has compressed it. Each stripe with
+    /// values holds one reference to the dictionary.
+    counts: Stripes<ValueCounts>,
     pub(super) is_replaced: AtomicBool,
     /// The sweeps have been asked to move the remaining values.
     pub(crate) is_retiring: AtomicBool,
@@ -45,6 +45,13 @@ pub(crate) struct Dictionary {
     /// Set when the dictionary is *retired*: it has text that no value has, so all of its values
     /// must move to this one. Until then, both take memory.
     successor: OnceLock<(Arc<Codec>, TemporaryMemory<kind::Compaction>)>,
+}
+
+#[derive(Default)]
+struct ValueCounts {
+    values: AtomicI64,
+    hashes: AtomicI64,
+    saved_bytes: AtomicI64,
 }
 
 /// The current dictionary, prepared for compression too.
@@ -59,10 +66,8 @@ impl Dictionary {
         (content.len() <= LARGE_BYTES_MAX).then_some(())?;
         Some(Arc::new(Self {
             prepared: PreparedDictionary::new(content)?,
-            values: AtomicI64::new(0),
-            saved_bytes: AtomicI64::new(0),
+            counts: Stripes::default(),
             is_replaced: AtomicBool::new(false),
-            hashes: AtomicI64::new(0),
             is_retiring: AtomicBool::new(false),
             moves: AtomicI64::new(0),
             successor: OnceLock::new(),
@@ -74,18 +79,40 @@ impl Dictionary {
         assert!(self.prepared.decompress(payload, text), "a compressed value is corrupt");
     }
 
-    /// Counts a value that was created (1) or dropped (-1).
-    pub(crate) fn count(&self, sign: i64, payload: &[u8], is_hash: bool) {
+    /// Counts a value that was created (1) or dropped (-1). Returns `true` if it is the only one of
+    /// its stripe. The caller must then take or drop the reference of the stripe.
+    #[must_use]
+    pub(crate) fn count(&self, stripe: usize, sign: i64, payload: &[u8], is_hash: bool) -> bool {
+        let counts = self.counts.get(stripe);
         let saved_bytes = codec::original_len(payload) as i64 - payload.len() as i64;
-        self.values.fetch_add(sign, Ordering::Relaxed);
-        self.saved_bytes.fetch_add(sign * saved_bytes, Ordering::Relaxed);
+        counts.saved_bytes.fetch_add(sign * saved_bytes, Ordering::Relaxed);
         if is_hash {
-            self.hashes.fetch_add(sign, Ordering::Relaxed);
+            counts.hashes.fetch_add(sign, Ordering::Relaxed);
         }
+        // As in an `Arc`, all uses of the dictionary must precede the drop of the last reference.
+        counts.values.fetch_add(sign, Ordering::AcqRel) == i64::from(sign < 0)
+    }
+
+    pub(super) fn values(&self) -> i64 {
+        self.total(|counts| &counts.values)
+    }
+
+    /// Returns the number of the values that are hashes.
+    pub(super) fn hashes(&self) -> i64 {
+        self.total(|counts| &counts.hashes)
+    }
+
+    /// Returns the original size of the values minus that of their payloads.
+    pub(super) fn saved_bytes(&self) -> i64 {
+        self.total(|counts| &counts.saved_bytes)
     }
 
     pub(super) fn has_values(&self) -> bool {
-        self.values.load(Ordering::Relaxed) > 0
+        self.counts.iter().any(|counts| counts.values.load(Ordering::Relaxed) > 0)
+    }
+
+    fn total(&self, count: impl Fn(&ValueCounts) -> &AtomicI64) -> i64 {
+        self.counts.iter().map(|counts| count(counts).load(Ordering::Relaxed)).sum()
     }
 
     /// Makes all values move to `successor`. With `is_current`, that replaces a codec.
@@ -108,14 +135,14 @@ impl Dictionary {
     /// Returns `true` if the remaining values should move to the current dictionary.
     pub(crate) fn is_obsolete(&self) -> bool {
         self.is_replaced.load(Ordering::Relaxed)
-            && self.values.load(Ordering::Relaxed) < OBSOLETE_VALUES_MAX
+            && self.values() < OBSOLETE_VALUES_MAX
             && self.moves.load(Ordering::Relaxed) < MOVES_MAX
     }
 
     /// Counts an attempt to move a value. Returns the bytes by which the value may grow.
     pub(crate) fn start_move(&self) -> usize {
         self.moves.fetch_add(1, Ordering::Relaxed);
-        self.heap_bytes() / (self.values.load(Ordering::Relaxed).max(0) as usize + 64)
+        self.heap_bytes() / (self.values() as usize + 64)
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
@@ -191,7 +218,7 @@ impl Drop for Codec {
 
 impl fmt::Debug for Codec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Codec({:?} values)", self.dictionary.values)
+        write!(f, "Codec({} values)", self.dictionary.values())
     }
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod obj;
 mod restored;
 mod schedule;
 pub(crate) mod str_ref;
+mod stripes;
 mod template;
 mod template_cache;
 mod training;

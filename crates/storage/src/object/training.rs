@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread;
 
 use parking_lot::Mutex;
@@ -20,6 +20,7 @@ use super::dictionary::{Codec, Dictionary};
 use super::drift::Training;
 use super::restored::RestoredDictionaries;
 use super::schedule::{Action, Conditions, Event, Phase, Schedule, Urgency};
+use super::stripes::{Stripes, own_stripe};
 
 /// The limit of an embedded value, with room for the fields of a compact entry.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = u16::MAX as usize - 24;
@@ -29,10 +30,18 @@ const IMPROVEMENT_MIN: f64 = 0.9;
 /// Beyond this number of dictionaries, a full pause follows every training.
 const UNPAUSED_DICTIONARIES_MAX: usize = 16;
 
+/// A writer reports its measurements to the schedule after this much input.
+const UNREPORTED_BYTES_MAX: usize = 32 << 10;
+
 /// The dictionaries of a store.
 #[derive(Debug, Default)]
 pub struct Dictionaries {
     state: Mutex<State>,
+    /// What the last compressor of each thread has left, so that the next one need not lock `state`.
+    /// These locks are taken after that one.
+    idle: OnceLock<Box<Stripes<Mutex<Option<Snapshot>>>>>,
+    /// Changes with the codec and with the phase, under the lock of `state`.
+    version: AtomicU32,
     generation: AtomicU32,
     trainings: AtomicU32,
     /// `compact-all` is set.
@@ -86,13 +95,20 @@ pub(crate) enum Attempt {
 /// Compresses or samples the values of one step of work.
 pub struct Compressor<'a> {
     dictionaries: &'a Arc<Dictionaries>,
-    /// If this is set, it replaces `codec`, and nothing is sampled.
+    /// If this is set, it replaces the codec, and nothing is sampled.
     restored: Option<&'a RestoredDictionaries>,
-    codec: Option<Arc<Codec>>,
-    phase: Phase,
+    snapshot: Snapshot,
     urgency: Urgency,
     payload: Vec<u8>,
-    /// The input and output bytes so far.
+}
+
+/// A compressor's copy of the [`State`].
+#[derive(Debug, Default)]
+struct Snapshot {
+    version: u32,
+    codec: Option<Arc<Codec>>,
+    phase: Phase,
+    /// The input and output bytes that the schedule does not know yet.
     measured: (usize, usize),
 }
 
@@ -102,25 +118,55 @@ impl Dictionaries {
     }
 
     pub(crate) fn compressor(self: &Arc<Self>, urgency: Urgency) -> Compressor<'_> {
-        self.compressor_for(&self.state.lock(), urgency)
+        let snapshot = self.take_idle().unwrap_or_else(|| self.snapshot(&self.state.lock()));
+        self.compressor_for(snapshot, urgency)
     }
 
     /// Returns a compressor for [`Urgency::Immediate`], unless that would have to wait for another
     /// thread.
     pub(crate) fn try_compressor(self: &Arc<Self>) -> Option<Compressor<'_>> {
-        Some(self.compressor_for(&*self.state.try_lock()?, Urgency::Immediate))
+        let snapshot = self.take_idle().or_else(|| Some(self.snapshot(&*self.state.try_lock()?)))?;
+        Some(self.compressor_for(snapshot, Urgency::Immediate))
     }
 
-    fn compressor_for<'a>(self: &'a Arc<Self>, state: &State, urgency: Urgency) -> Compressor<'a> {
+    fn compressor_for(self: &Arc<Self>, snapshot: Snapshot, urgency: Urgency) -> Compressor<'_> {
         Compressor {
             dictionaries: self,
             restored: None,
-            codec: state.codec.clone(),
-            phase: state.schedule.phase,
+            snapshot,
             urgency: if self.is_forced { Urgency::Immediate } else { urgency },
             payload: Vec::new(),
+        }
+    }
+
+    fn snapshot(&self, state: &State) -> Snapshot {
+        self.idle.get_or_init(Box::default);
+        Snapshot {
+            version: self.version.load(Ordering::Relaxed),
+            codec: state.codec.clone(),
+            phase: state.schedule.phase,
             measured: (0, 0),
         }
+    }
+
+    fn take_idle(&self) -> Option<Snapshot> {
+        self.idle.get()?.get(own_stripe()).lock().take()
+    }
+
+    fn keep_idle(&self, snapshot: Snapshot) {
+        let Some(stripes) = self.idle.get() else { return };
+        let mut idle = stripes.get(own_stripe()).lock();
+        // A later change of the version is followed by the removal of this snapshot.
+        if snapshot.version == self.version.load(Ordering::Relaxed) {
+            *idle = Some(snapshot);
+        }
+    }
+
+    /// Drops the idle snapshots, so that none is outdated or keeps an old dictionary in memory. The
+    /// caller holds the lock of the state.
+    fn drop_snapshots(&self) {
+        self.version.fetch_add(1, Ordering::Relaxed);
+        self.idle.get().into_iter().flat_map(|it| it.iter()).for_each(|idle| *idle.lock() = None);
     }
 
     pub fn generation(&self) -> u32 {
@@ -160,7 +206,7 @@ impl Dictionaries {
         let all = Vec::from_iter(self.state.lock().dictionaries());
         let saved_bytes = |latest: &Dictionary| {
             let used = all.iter().filter(|it| it.has_values() && std::ptr::eq(it.latest(), latest));
-            used.map(|it| it.saved_bytes.load(Ordering::Relaxed)).reduce(|a, b| a + b)
+            used.map(|it| it.saved_bytes()).reduce(|a, b| a + b)
         };
         let with_age = |(age, it): (usize, &Arc<Dictionary>)| Some((saved_bytes(it)?, age));
         let mut used = Vec::from_iter(all.iter().enumerate().filter_map(with_age));
@@ -224,6 +270,7 @@ impl Dictionaries {
             let age = state.all.iter().position(|it| it.as_ptr() == Arc::as_ptr(&old));
             state.all.insert(age.unwrap_or(0), Arc::downgrade(&successor.dictionary));
             old.retire(successor, is_current);
+            self.drop_snapshots();
             needs_another = true;
         }
         let mut state = self.state.lock();
@@ -243,10 +290,10 @@ impl Dictionaries {
         for dictionary in state.dictionaries() {
             stats.dictionaries += 1;
             stats.dictionary_bytes += dictionary.heap_bytes();
-            let hashes = dictionary.hashes.load(Ordering::Relaxed).max(0);
-            stats.strings += (dictionary.values.load(Ordering::Relaxed) - hashes).max(0) as u64;
+            let hashes = dictionary.hashes();
+            stats.strings += (dictionary.values() - hashes).max(0) as u64;
             stats.hashes += hashes as u64;
-            stats.saved_bytes += dictionary.saved_bytes.load(Ordering::Relaxed).max(0) as u64;
+            stats.saved_bytes += dictionary.saved_bytes().max(0) as u64;
         }
         stats
     }
@@ -256,7 +303,13 @@ impl Dictionaries {
         let (is_forced, memory_limit) = (self.is_forced, state.memory_limit);
         let conditions = Conditions { now_ms: monotonic_ms(), is_forced, memory_limit };
         let (schedule, action) = state.schedule.next(event, conditions);
-        state.schedule = schedule;
+        let old_phase = std::mem::replace(&mut state.schedule, schedule).phase;
+        // The codec changes just before these events.
+        if old_phase != schedule.phase
+            || matches!(event, Event::Trained(_) | Event::Adopted | Event::Cleared)
+        {
+            self.drop_snapshots();
+        }
         match action? {
             Action::Train => self.start_training(state),
             Action::DropSamples => state.samples = KeySamples::default(),
@@ -339,18 +392,18 @@ impl<'a> Compressor<'a> {
     /// Uses the dictionaries of a snapshot, if it has any.
     pub fn with_restored(mut self, restored: &'a RestoredDictionaries) -> Self {
         if !restored.is_empty() {
-            (self.restored, self.phase) = (Some(restored), Phase::Compressing);
+            (self.restored, self.snapshot.phase) = (Some(restored), Phase::Compressing);
         }
         self
     }
 
     /// Returns `true` if no value is compressed until a running training ends.
     pub fn is_waiting(&self) -> bool {
-        self.phase == Phase::Training && !self.is_ready()
+        self.snapshot.phase == Phase::Training && !self.is_ready()
     }
 
     fn is_ready(&self) -> bool {
-        self.codec.is_some() && self.phase.compresses(self.urgency)
+        self.snapshot.codec.is_some() && self.snapshot.phase.compresses(self.urgency)
     }
 
     /// Returns the dictionary and the payload for the `text` at `key`, if `is_smaller` accepts its
@@ -364,16 +417,16 @@ impl<'a> Compressor<'a> {
         if !is_forced && looks_random(text) {
             return Err(Attempt::Rejected);
         }
-        let is_sample = self.phase.takes_samples() && self.add_sample(key, text);
+        let is_sample = self.snapshot.phase.takes_samples() && self.add_sample(key, text);
         let chosen = self.restored.and_then(|it| it.choose(text));
-        let Some(codec) = chosen.or(self.codec.as_ref().filter(|_| self.is_ready())) else {
+        let Some(codec) = chosen.or(self.snapshot.codec.as_ref().filter(|_| self.is_ready())) else {
             return Err(if is_sample { Attempt::Sampled } else { Attempt::Deferred });
         };
         let is_kept = codec.compress(text, &mut self.payload)
             && self.payload.len() < PAYLOAD_BYTES_MAX
             && (is_forced || is_smaller(self.payload.len()));
-        self.measured.0 += text.len();
-        self.measured.1 += if is_kept { self.payload.len() } else { text.len() };
+        self.snapshot.measured.0 += text.len();
+        self.snapshot.measured.1 += if is_kept { self.payload.len() } else { text.len() };
         if is_kept { Ok((&codec.dictionary, &self.payload)) } else { Err(Attempt::Rejected) }
     }
 
@@ -383,7 +436,7 @@ impl<'a> Compressor<'a> {
         text: &[u8],
         len_max: usize,
     ) -> Option<(&Arc<Dictionary>, &[u8])> {
-        let codec = self.codec.as_ref()?;
+        let codec = self.snapshot.codec.as_ref()?;
         let is_kept = codec.compress(text, &mut self.payload)
             && self.payload.len() <= len_max.min(PAYLOAD_BYTES_MAX);
         is_kept.then_some((&codec.dictionary, &self.payload))
@@ -396,19 +449,72 @@ impl<'a> Compressor<'a> {
         if let Some(bytes) = added.flatten() {
             self.dictionaries.handle(&mut state, Event::Sampled { bytes, urgency: self.urgency });
         }
-        (self.phase, self.codec) = (state.schedule.phase, state.codec.clone());
+        (self.snapshot.phase, self.snapshot.codec) = (state.schedule.phase, state.codec.clone());
         added.flatten().is_some()
     }
 }
 
 impl Drop for Compressor<'_> {
     fn drop(&mut self) {
-        // A sample of the measurements is enough.
-        if let (input_bytes @ 1.., output_bytes) = self.measured
-            && self.restored.is_none()
-            && let Some(mut state) = self.dictionaries.state.try_lock()
-        {
-            self.dictionaries.handle(&mut state, Event::Compressed { input_bytes, output_bytes });
+        if self.restored.is_some() {
+            return;
         }
+        let (dictionaries, mut snapshot) = (self.dictionaries, std::mem::take(&mut self.snapshot));
+        let is_writer = self.urgency == Urgency::Immediate && !dictionaries.is_forced;
+        let (input_bytes, output_bytes) = snapshot.measured;
+        if input_bytes > if is_writer { UNREPORTED_BYTES_MAX } else { 0 } {
+            snapshot.measured = (0, 0);
+            // A sample of the measurements is enough.
+            if let Some(mut state) = dictionaries.state.try_lock() {
+                dictionaries.handle(&mut state, Event::Compressed { input_bytes, output_bytes });
+            }
+        }
+        dictionaries.keep_idle(snapshot);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::object::Entry;
+
+    const TEXT: &[u8] = b"a text that is long enough to be compressed, and that the dictionary has";
+
+    fn with_dictionary() -> Arc<Dictionaries> {
+        let (dictionaries, dictionary) = (Dictionaries::new(false), Dictionary::new(TEXT.into()));
+        dictionaries.adopt(&RestoredDictionaries::new(&[dictionary.unwrap()], 0));
+        dictionaries
+    }
+
+    fn compressed(dictionaries: &Arc<Dictionaries>) -> Entry {
+        let mut entry = Entry::text(b"key", TEXT, None);
+        assert_eq!(entry.compress(&mut dictionaries.try_compressor().unwrap()), Attempt::Compacted);
+        entry
+    }
+
+    #[test]
+    fn writer_needs_neither_the_shared_lock_nor_a_reference_for_each_value() {
+        let dictionaries = with_dictionary();
+        let first = compressed(&dictionaries);
+        let state = dictionaries.state.lock();
+        let references = state.all[0].strong_count();
+        let others = Vec::from_iter((0..10).map(|_| compressed(&dictionaries)));
+        assert_eq!(state.all[0].strong_count(), references);
+        drop(state);
+        assert_eq!(dictionaries.stats().strings, 11);
+        drop((first, others));
+    }
+
+    #[test]
+    fn cleared_dictionary_is_freed_with_the_last_value_of_any_thread() {
+        let dictionaries = with_dictionary();
+        let on_thread = |_| thread::scope(|it| it.spawn(|| compressed(&dictionaries)).join().unwrap());
+        let mut entries = Vec::from_iter((0..3).map(on_thread));
+        dictionaries.clear();
+        while let Some(entry) = entries.pop() {
+            assert_eq!(dictionaries.stats().strings, 1 + entries.len() as u64);
+            assert_eq!(&*entry.parts().text(), TEXT);
+        }
+        assert_eq!(dictionaries.stats(), CompressionStats::default());
     }
 }

@@ -186,7 +186,7 @@ impl<'a> CompactValue<'a> {
         }
         if has(HAS_DICTIONARY) {
             let dictionary = shared.dictionaries.get(reader.length()? as usize).ok_or(INVALID)?;
-            parts.dictionary = Some(Shared::new(dictionary));
+            parts.dictionary = Some(Shared::in_own_stripe(dictionary));
         }
         if has(HAS_FIELD_EXPIRY) {
             parts.field_expiry_ms = Some(u64::from_le_bytes(reader.array()?));

@@ -12,7 +12,9 @@
 //! a change to their meaning needs a new version of that format.
 //!
 //! # Invariants
-//! - An entry with an address owns one reference to that [`Template`] or [`Dictionary`].
+//! - An entry with the address of a [`Template`] owns one reference to it.
+//! - An entry with the address of a [`Dictionary`] is counted in the stripe that the low bits of that
+//!   address name, and that stripe owns a reference.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -32,6 +34,7 @@ use tsubame_types::zset::Zset;
 use super::compact_hash::{self, CompactHash};
 use super::{COMPACT, Entry, FORM, IDLE, INDIRECT, LAYOUT, MARK, OBJECT, TEXT, ValueRef};
 use crate::object::obj::{Obj, ObjType, WrongType};
+use crate::object::stripes::{STRIPES, own_stripe};
 use crate::object::{Attempt, Compressor, Dictionary, PAYLOAD_BYTES_MAX, Template, template_cache};
 
 /// The pending bytes of the values that have been decompressed in place. The keyspace lets it
@@ -106,7 +109,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// The address of the contents of an `Arc` that lives for 'a.
+/// The address of the contents of an `Arc` that lives for 'a. The bits below its alignment are a tag.
 pub(crate) struct Shared<'a, T>(*const T, PhantomData<&'a T>);
 
 /// Why a collection is made compact.
@@ -416,14 +419,15 @@ impl Entry {
     /// Drops the references that the entry owns. The entry must not be used afterwards.
     pub(super) fn release_shared(&mut self) {
         let Parts { encoding, template, dictionary, payload, .. } = self.parts();
-        if let Some(dictionary) = dictionary {
-            dictionary.get().count(-1, payload, encoding == Encoding::Fields);
-            // SAFETY: the entry owns this reference, and does not use it again.
-            unsafe { Arc::decrement_strong_count(dictionary.0) };
+        if let Some(dictionary) = dictionary
+            && dictionary.get().count(dictionary.tag(), -1, payload, encoding == Encoding::Fields)
+        {
+            // SAFETY: the stripe owns this reference, and has no value left that could use it.
+            unsafe { Arc::decrement_strong_count(dictionary.as_ptr()) };
         }
         if let Some(template) = template {
-            // SAFETY: as above.
-            template_cache::give_back(unsafe { Arc::from_raw(template.0) });
+            // SAFETY: the entry owns this reference, and does not use it again.
+            template_cache::give_back(unsafe { Arc::from_raw(template.as_ptr()) });
         }
     }
 
@@ -534,7 +538,7 @@ impl<'a> Parts<'a> {
 
     fn compressed(self, (dictionary, payload): (&'a Arc<Dictionary>, &'a [u8])) -> Self {
         let options = self.options & !IS_COMPRESSIBLE;
-        Self { options, dictionary: Some(Shared::new(dictionary)), payload, ..self }
+        Self { options, dictionary: Some(Shared::in_own_stripe(dictionary)), payload, ..self }
     }
 
     fn all_options(self) -> u8 {
@@ -563,10 +567,20 @@ impl<'a> Parts<'a> {
                 None => template.retain(),
             }
         }
-        if let Some(dictionary) = self.dictionary {
+        let is_hash = self.encoding == Encoding::Fields;
+        if let Some(dictionary) = self.dictionary
+            && dictionary.get().count(dictionary.tag(), 1, self.payload, is_hash)
+        {
             dictionary.retain();
-            dictionary.get().count(1, self.payload, self.encoding == Encoding::Fields);
         }
+    }
+}
+
+impl<'a> Shared<'a, Dictionary> {
+    /// Returns an address whose entries are counted in the stripe of the calling thread.
+    pub(crate) fn in_own_stripe(dictionary: &'a Arc<Dictionary>) -> Self {
+        const { assert!(STRIPES <= align_of::<Dictionary>()) };
+        Self(Arc::as_ptr(dictionary).map_addr(|address| address | own_stripe()), PhantomData)
     }
 }
 
@@ -583,12 +597,20 @@ impl<'a, T> Shared<'a, T> {
 
     pub(crate) fn get(self) -> &'a T {
         // SAFETY: the `Arc` lives for 'a.
-        unsafe { &*self.0 }
+        unsafe { &*self.as_ptr() }
+    }
+
+    fn as_ptr(self) -> *const T {
+        self.0.map_addr(|address| address - self.tag())
+    }
+
+    fn tag(self) -> usize {
+        self.0.addr() % align_of::<T>()
     }
 
     fn retain(self) {
         // SAFETY: the pointer comes from a live `Arc`.
-        unsafe { Arc::increment_strong_count(self.0) };
+        unsafe { Arc::increment_strong_count(self.as_ptr()) };
     }
 
     fn to_bytes(self) -> [u8; ADDRESS_BYTES] {
