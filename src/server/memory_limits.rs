@@ -150,10 +150,15 @@ impl Server {
 
     /// Returns the bytes that the unsent replies of all clients may take.
     pub fn reply_budget(&self) -> u64 {
+        reply_budget(self.available_memory())
+    }
+
+    /// Returns the memory limit in bytes, or the memory of the system if there is none.
+    pub fn available_memory(&self) -> u64 {
         static SYSTEM_BYTES: LazyLock<u64> = LazyLock::new(system_memory_bytes);
         match self.engine.store.compaction.memory_limit() {
-            0 => reply_budget(*SYSTEM_BYTES),
-            limit => reply_budget(limit),
+            0 => *SYSTEM_BYTES,
+            limit => limit,
         }
     }
 

@@ -28,6 +28,10 @@ const BUSY_VISITS_PER_SECOND: u64 = 4000;
 const VISITS_PER_SECOND: u64 = 40_000;
 const BYTES_PER_VISIT: u64 = 64;
 
+/// Clients count as writing for this time after a second with this many changes.
+const WRITING_MS: u64 = 3000;
+const WRITING_CHANGES_MIN: u64 = 1000;
+
 /// A worker's part in the background sweep.
 #[derive(Debug, Default)]
 pub(in crate::dispatch) struct BackgroundSweep {
@@ -37,6 +41,8 @@ pub(in crate::dispatch) struct BackgroundSweep {
     changes: u64,
     /// Only worker 0 uses the other fields.
     next_pass_ms: u64,
+    /// The end of the last second with many changes.
+    written_ms: u64,
     /// At the last request for passes, the counters that show changes of values, and those that
     /// show changes of the way to compress them.
     activity: [u64; 3],
@@ -183,7 +189,8 @@ impl Executor {
         let is_busy = std::mem::replace(&mut state.changes, changes) != changes;
         let rate = if is_busy { BUSY_VISITS_PER_SECOND } else { VISITS_PER_SECOND };
         state.visits = rate.min(state.visits + rate / ticks_per_second(&server));
-        BACKGROUND_PERCENT
+        // After a load, few workers are active, and they have all shards to sweep.
+        if is_busy { BACKGROUND_PERCENT } else { 2 * BACKGROUND_PERCENT }
     }
 
     /// Once a second, requests passes in the shards where the background sweep may find work.
@@ -206,8 +213,16 @@ impl Executor {
             compaction.pending_bytes(),
             compaction.hot_entries.load(Ordering::Relaxed),
         ];
+        if activity[0].saturating_sub(state.activity[0]) >= WRITING_CHANGES_MIN {
+            state.written_ms = self.now_ms;
+        }
+        let has_room = server.memory_above(server.available_memory() / 2) == 0;
+        let is_writing = self.now_ms.abs_diff(state.written_ms) < WRITING_MS;
+        let had_room = compaction.has_room.swap(has_room, Ordering::Relaxed);
+        compaction.expects_turnover.store(has_room && is_writing, Ordering::Relaxed);
         let compression = [dictionaries.generation(), dictionaries.trainings(), compresses.into()];
-        let has_changed = std::mem::replace(&mut state.activity, activity) != activity;
+        let has_changed =
+            std::mem::replace(&mut state.activity, activity) != activity || had_room != has_room;
         // Tiered storage changes values without counting their pending bytes.
         let needs_all = std::mem::replace(&mut state.compression, compression) != compression
             || has_changed && (compaction.is_forced || store.is_tiered());

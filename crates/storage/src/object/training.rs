@@ -125,7 +125,8 @@ impl Dictionaries {
     /// Returns a compressor for [`Urgency::Immediate`], unless that would have to wait for another
     /// thread.
     pub(crate) fn try_compressor(self: &Arc<Self>) -> Option<Compressor<'_>> {
-        let snapshot = self.take_idle().or_else(|| Some(self.snapshot(&*self.state.try_lock()?)))?;
+        let snapshot =
+            self.take_idle().or_else(|| Some(self.snapshot(&*self.state.try_lock()?)))?;
         Some(self.compressor_for(snapshot, Urgency::Immediate))
     }
 
@@ -419,7 +420,8 @@ impl<'a> Compressor<'a> {
         }
         let is_sample = self.snapshot.phase.takes_samples() && self.add_sample(key, text);
         let chosen = self.restored.and_then(|it| it.choose(text));
-        let Some(codec) = chosen.or(self.snapshot.codec.as_ref().filter(|_| self.is_ready())) else {
+        let Some(codec) = chosen.or(self.snapshot.codec.as_ref().filter(|_| self.is_ready()))
+        else {
             return Err(if is_sample { Attempt::Sampled } else { Attempt::Deferred });
         };
         let is_kept = codec.compress(text, &mut self.payload)
@@ -508,7 +510,8 @@ mod tests {
     #[test]
     fn cleared_dictionary_is_freed_with_the_last_value_of_any_thread() {
         let dictionaries = with_dictionary();
-        let on_thread = |_| thread::scope(|it| it.spawn(|| compressed(&dictionaries)).join().unwrap());
+        let on_thread =
+            |_| thread::scope(|it| it.spawn(|| compressed(&dictionaries)).join().unwrap());
         let mut entries = Vec::from_iter((0..3).map(on_thread));
         dictionaries.clear();
         while let Some(entry) = entries.pop() {

@@ -8,7 +8,7 @@ mod sweep;
 mod tests;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use tsubame_base::sys::{TemporaryMemory, kind};
 use tsubame_config::Config;
@@ -49,6 +49,10 @@ pub struct Compaction {
     pub dictionaries: Arc<Dictionaries>,
     /// The bytes that the data may take in the process's cgroup, or 0 if that has no limit.
     pub cgroup_bytes: AtomicU64,
+    /// Memory is plentiful, so the background sweep leaves values that are about to expire.
+    pub has_room: AtomicBool,
+    /// In addition, clients are writing, so it also leaves those that they may soon replace.
+    pub expects_turnover: AtomicBool,
     pub(super) pending_total: Arc<AtomicI64>,
     /// The number of entries that reads have expanded.
     pub hot_entries: AtomicU64,
@@ -64,6 +68,8 @@ impl Compaction {
             dictionaries: Dictionaries::new(config.compact_all.get()),
             config,
             cgroup_bytes: AtomicU64::new(0),
+            has_room: AtomicBool::new(false),
+            expects_turnover: AtomicBool::new(false),
             pending_total: Arc::default(),
             hot_entries: AtomicU64::new(0),
             uncounted_bytes: AtomicU64::new(0),

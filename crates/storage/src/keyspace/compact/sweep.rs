@@ -4,6 +4,8 @@
 //! through each one that has pending bytes. A change of form is not a write, so this module accesses
 //! the tables directly and bypasses the write hooks.
 
+use std::sync::atomic::Ordering;
+
 use tsubame_types::table::Pointer;
 
 use super::{Attempt, Compressor};
@@ -34,6 +36,9 @@ const VISITS_PER_NODE: usize = 32;
 
 /// The seconds without an access after which an entry is idle.
 pub(super) const IDLE_S: u32 = 10;
+
+/// While memory is plentiful, a value is not worth compacting unless it lives for this many seconds.
+const SHORT_LIFE_S: u32 = 65;
 
 /// A list or stream that is in use is compressed if it has had this many pending bytes for that time.
 const BACKLOG_BYTES_MIN: usize = 1 << 20;
@@ -257,7 +262,9 @@ impl Visitor<'_, '_> {
         let bytes = entry.pending_bytes();
         if !compaction.is_forced {
             let is_edited = entry.is_raw_encoded() && bytes > EDITED_STRING_BYTES_MAX;
-            if bytes == 0 || is_edited && self.sweep == Sweep::Background {
+            if bytes == 0
+                || self.sweep == Sweep::Background && (is_edited || self.expires_soon(entry))
+            {
                 return false;
             } else if !self.is_idle(entry) {
                 return self.spare(bytes);
@@ -309,9 +316,19 @@ impl Visitor<'_, '_> {
         false
     }
 
+    /// A write that extends the entry's life causes another lap.
+    fn expires_soon(&self, entry: &Entry) -> bool {
+        let soon_ms = self.now_ms + u64::from(SHORT_LIFE_S - IDLE_S) * 1000;
+        entry.expires_at_ms().is_some_and(|at| at <= soon_ms)
+            && self.store.compaction.has_room.load(Ordering::Relaxed)
+    }
+
     fn is_idle(&self, entry: &mut Entry) -> bool {
+        let waits = self.sweep == Sweep::Background
+            && self.store.compaction.expects_turnover.load(Ordering::Relaxed);
+        let idle_s = if waits { SHORT_LIFE_S } else { IDLE_S };
         let (is_old, sees_reads) =
-            (self.clock.is_idle_for(entry.access(), IDLE_S), self.clock.sees_reads());
+            (self.clock.is_idle_for(entry.access(), idle_s), self.clock.sees_reads());
         match self.sweep {
             Sweep::Background => is_old && (sees_reads || entry.mark_idle()),
             Sweep::Urgent { depth: Depth::All, .. } => true,
@@ -324,9 +341,42 @@ impl Visitor<'_, '_> {
 
 #[cfg(test)]
 mod tests {
+    use tsubame_types::hash::Ttl;
+
     use super::*;
+    use crate::key::Key;
     use crate::keyspace::Urgency;
     use crate::keyspace::tests::{SMALL_KEYS, with_crowded_shard};
+
+    /// Returns whether the background sweep tries a string that was written `age_s` seconds ago.
+    fn is_tried(age_s: u64, ttl_s: Option<u64>, [has_room, expects_turnover]: [bool; 2]) -> bool {
+        let mut is_tried = false;
+        with_crowded_shard(|ks, _| {
+            let (key, store) = (Key::new(b"a"), ks.store);
+            store.compaction.has_room.store(has_room, Ordering::Relaxed);
+            store.compaction.expects_turnover.store(expects_turnover, Ordering::Relaxed);
+            let ttl = ttl_s.map_or(Ttl::Clear, |seconds| Ttl::At(ks.now_ms + 1000 * seconds));
+            ks.set_string(&key, &[b'x'; 300], ttl);
+            ks.now_ms += 1000 * age_s;
+            let (shard, position) = (store.shards.of_slot(key.slot), &mut SweepPosition::default());
+            assert!(store.has_pending_bytes(shard) && !store.has_pending_bytes(shard ^ 1));
+            let compressor = &mut store.compaction.compressor(Urgency::Low);
+            is_tried =
+                ks.sweep_step(shard, position, Sweep::Background, compressor).tried_bytes > 0;
+        });
+        is_tried
+    }
+
+    #[test]
+    fn short_lived_values_are_left_only_while_memory_is_plentiful() {
+        let states = [[false, false], [true, false], [true, true]];
+        let tried = |age_s, ttl_s| states.map(|state| is_tried(age_s, ttl_s, state));
+        assert_eq!(tried(9, None), [false, false, false]);
+        assert_eq!(tried(10, None), [true, true, false]);
+        assert_eq!(tried(10, Some(60)), [true, false, false]);
+        assert_eq!(tried(10, Some(3600)), [true, true, false]);
+        assert_eq!(tried(70, None), [true, true, true]);
+    }
 
     #[test]
     fn background_lap_leaves_long_lists_for_the_other_keys() {

@@ -150,11 +150,11 @@ impl<'a> AccessClock<'a> {
     }
 
     /// Returns `true` if the last access was at least `seconds` ago. LFU records only minutes, so
-    /// it needs a whole one, or a counter that shows no access.
+    /// it needs a whole one. For a shorter time, a counter that shows no access is enough.
     pub(crate) fn is_idle_for(self, bits: u32, seconds: u32) -> bool {
         match self.lfu {
             None => self.idle_s(bits) >= seconds,
-            Some(lfu) => bits & 0xff <= LFU_INIT_VAL || lfu.idle_minutes(bits) >= 2,
+            Some(lfu) => seconds < 60 && bits & 0xff <= LFU_INIT_VAL || lfu.idle_minutes(bits) >= 2,
         }
     }
 
