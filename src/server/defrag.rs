@@ -36,6 +36,9 @@ pub struct DefragState {
     cpu_percent: AtomicU64,
     is_resting: AtomicBool,
     is_churning: AtomicBool,
+    /// Compaction is shrinking the data, and memory is plentiful. A pass would move values that are
+    /// about to be replaced, out of slabs that are about to become empty.
+    pub awaits_compaction: AtomicBool,
     /// The number of trims so far. For each, every worker releases its caches.
     pub trims: AtomicU64,
     /// The number of passes so far.
@@ -201,7 +204,11 @@ impl Controller {
             _ if was_running => 2,
             _ => 1,
         };
-        let is_needed = fragmentation.exceeds(config, divisor);
+        let waits = !is_urgent
+            && self.trim.is_none()
+            && server.memory.defrag.awaits_compaction.load(Ordering::Relaxed)
+            && !server.maintenance.sweep.is_complete();
+        let is_needed = !waits && fragmentation.exceeds(config, divisor);
         if !is_forced && (!is_needed || self.backoff.is_some()) {
             return 0;
         }

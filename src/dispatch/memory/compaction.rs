@@ -220,6 +220,8 @@ impl Executor {
         let is_writing = self.now_ms.abs_diff(state.written_ms) < WRITING_MS;
         let had_room = compaction.has_room.swap(has_room, Ordering::Relaxed);
         compaction.expects_turnover.store(has_room && is_writing, Ordering::Relaxed);
+        let is_shrinking = activity[1] + SAMPLE_BYTES <= state.activity[1];
+        server.memory.defrag.awaits_compaction.store(has_room && is_shrinking, Ordering::Relaxed);
         let compression = [dictionaries.generation(), dictionaries.trainings(), compresses.into()];
         let has_changed =
             std::mem::replace(&mut state.activity, activity) != activity || had_room != has_room;

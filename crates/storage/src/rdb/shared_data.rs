@@ -33,7 +33,7 @@ pub struct SharedData {
 }
 
 impl SharedData {
-    /// Starts the audit of what a snapshot could write, on a server with this limit in bytes, or 0.
+    /// Starts the audit of what a snapshot could write,.
     pub fn audit(dictionaries: Option<&Dictionaries>, has_templates: bool, limit: u64) -> Audit {
         let in_use = |it: &Dictionaries| it.in_use(DICTIONARIES_MAX, DICTIONARIES_BYTES_MAX);
         let templates = if has_templates { Template::all() } else { Vec::new() };
@@ -88,8 +88,8 @@ impl SharedData {
     }
 
     /// Returns the dictionaries for compression on a server with this limit in bytes, or 0.
-    pub fn restore_dictionaries(&self, memory_limit: u64) -> RestoredDictionaries {
-        RestoredDictionaries::new(&self.dictionaries, memory_limit)
+    pub fn restore_dictionaries(&self) -> RestoredDictionaries {
+        RestoredDictionaries::new(&self.dictionaries)
     }
 
     /// Returns the position of the dictionary for a `payload` that `own` has compressed. Returns
