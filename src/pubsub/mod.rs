@@ -61,7 +61,7 @@ impl PubSub {
 
     /// Subscribes a client to `name`. It must not be subscribed to it already.
     pub fn add(&self, kind: ChannelKind, name: &[u8], client: &Arc<ClientInfo>) {
-        let conn = client.pin();
+        let conn = client.pin_as_recipient();
         self.maps.write(|maps| {
             let subscribers = maps[kind as usize].entry(name.into()).or_default();
             let at = subscribers.partition_point(|other| other.conn() < conn);
@@ -110,6 +110,11 @@ impl PubSub {
                 names.shrink_if_sparse();
             }
         });
+    }
+
+    /// Calls `change` while no message is being published.
+    pub fn with_locked(&self, change: impl FnOnce(LockedSubscribers<'_>)) {
+        self.maps.write(|maps| change(LockedSubscribers(maps)));
     }
 
     /// Publishes a message to all local subscribers. Returns the number of receivers.
@@ -180,13 +185,22 @@ impl PubSub {
     }
 
     /// Returns the shard channels that match `is_removed`, each with its subscribers.
-    pub fn shard_subscribers(
-        &self,
-        is_removed: impl Fn(&[u8]) -> bool,
-    ) -> Vec<(Box<[u8]>, Vec<ConnId>)> {
+    pub fn shard_subscribers(&self, is_removed: impl Fn(&[u8]) -> bool) -> SubscriberMap {
         let names = &self.maps.read()[ChannelKind::Shard as usize];
-        let conns = |to: &[Arc<ClientInfo>]| to.iter().map(|client| client.conn()).collect();
-        names.iter().filter(|(n, _)| is_removed(n)).map(|(n, to)| (n.clone(), conns(to))).collect()
+        names.iter().filter(|(n, _)| is_removed(n)).map(|(n, to)| (n.clone(), to.clone())).collect()
+    }
+}
+
+/// The registry, while its write lock is held.
+pub struct LockedSubscribers<'a>(&'a mut [SubscriberMap; 3]);
+
+impl LockedSubscribers<'_> {
+    /// Keeps the subscribers of `name` in order when the address of one changes. It must change
+    /// before the lock is released.
+    pub fn reorder(&mut self, kind: ChannelKind, name: &[u8], from: ConnId, to: ConnId) {
+        let subscribers = self.0[kind as usize].get_mut(name).expect("the client is subscribed");
+        let client = subscribers.remove(subscribers.partition_point(|other| other.conn() < from));
+        subscribers.insert(subscribers.partition_point(|other| other.conn() < to), client);
     }
 }
 

@@ -237,8 +237,8 @@ impl Trackers {
         prefixes: &[&[u8]],
         totals: &TrackingState,
     ) -> Arc<Tracker> {
-        let id = tracker.info.pin().client;
-        tracker.redirect.iter().for_each(|target| _ = target.pin());
+        let id = tracker.info.pin_as_recipient().client;
+        tracker.redirect.iter().for_each(|target| _ = target.pin_as_recipient());
         let tracker = Arc::new(tracker);
         let mut table = self.0.write();
         table.remove(id);
@@ -277,6 +277,12 @@ impl Trackers {
 
     pub fn contains(&self, id: u64) -> bool {
         self.0.read().clients.contains_key(&id)
+    }
+
+    /// Calls `change` while no invalidation is being posted.
+    pub fn with_locked(&self, change: impl FnOnce()) {
+        let _table = self.0.write();
+        change();
     }
 
     /// Returns the number of distinct registered prefixes.

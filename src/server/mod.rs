@@ -296,9 +296,9 @@ impl Server {
     pub fn remove_shard_channels(&self, is_removed: impl Fn(&[u8]) -> bool) {
         for (channel, subscribers) in self.messaging.pubsub.shard_subscribers(is_removed) {
             let channel: Arc<[u8]> = channel.into();
-            for conn in subscribers {
+            for info in subscribers {
                 let channel = channel.clone();
-                self.post(usize::from(conn.worker), Message::ShardChannelRemoved { conn, channel });
+                self.post_to_client(&info, |conn| Message::ShardChannelRemoved { conn, channel });
             }
         }
     }

@@ -122,9 +122,9 @@ pub struct Trace {
 #[derive(Debug)]
 pub struct ClientInfo {
     pub id: u64,
-    /// The worker that serves the connection. It changes only while `is_pinned` is locked.
+    /// The worker that serves the connection. It changes only while `pin` is locked.
     worker: AtomicU16,
-    is_pinned: Mutex<bool>,
+    pin: Mutex<Pin>,
     pub addr: String,
     pub laddr: String,
     pub fd: i64,
@@ -184,10 +184,19 @@ pub struct ClientInfo {
     pub(super) is_unregistered: AtomicBool,
 }
 
+/// How firmly a connection is tied to its worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pin {
+    Free,
+    /// It gets push messages, and moves only while their registries are locked.
+    Recipient,
+    Fixed,
+}
+
 /// Keeps other threads from pinning a connection while it migrates.
 pub struct MigrationGuard<'a> {
     worker: &'a AtomicU16,
-    _lock: MutexGuard<'a, bool>,
+    _lock: MutexGuard<'a, Pin>,
 }
 
 impl MigrationGuard<'_> {
@@ -209,18 +218,25 @@ impl ClientInfo {
 
     /// Keeps the connection on its current worker from now on, and returns its address.
     pub fn pin(&self) -> ConnId {
-        *self.is_pinned.lock() = true;
+        *self.pin.lock() = Pin::Fixed;
         self.conn()
     }
 
-    pub fn is_pinned(&self) -> bool {
-        *self.is_pinned.lock()
+    /// Makes the address stable while the registry of subscribers or of trackers is locked.
+    pub fn pin_as_recipient(&self) -> ConnId {
+        let mut pin = self.pin.lock();
+        *pin = Pin::Recipient.max(*pin);
+        self.conn()
     }
 
-    /// Starts a migration to another worker. Returns `None` if the connection is pinned.
-    pub fn begin_migration(&self) -> Option<MigrationGuard<'_>> {
-        let lock = self.is_pinned.lock();
-        (!*lock).then(|| MigrationGuard { worker: &self.worker, _lock: lock })
+    pub fn pin_state(&self) -> Pin {
+        *self.pin.lock()
+    }
+
+    /// Starts a migration to another worker. Returns `None` if the pin is firmer than `allowed`.
+    pub fn begin_migration(&self, allowed: Pin) -> Option<MigrationGuard<'_>> {
+        let lock = self.pin.lock();
+        (*lock <= allowed).then(|| MigrationGuard { worker: &self.worker, _lock: lock })
     }
 
     /// Records that `bytes` of replies were written at once.
@@ -238,7 +254,7 @@ impl ClientInfo {
         Self {
             id: conn.client,
             worker: AtomicU16::new(conn.worker),
-            is_pinned: Mutex::new(false),
+            pin: Mutex::new(Pin::Free),
             addr,
             laddr,
             fd,

@@ -9,7 +9,7 @@ mod message;
 mod port_memory;
 mod registry;
 
-pub use info::{ClientFlags, ClientInfo, ClientNames, REPLY_BUFFER_BYTES_MAX, Trace};
+pub use info::{ClientFlags, ClientInfo, ClientNames, Pin, REPLY_BUFFER_BYTES_MAX, Trace};
 pub use message::{
     ConnId, Message, PushMessage, PushMode, Recipients, RelayedClient, WorkerMailbox,
 };

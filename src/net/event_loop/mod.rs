@@ -10,7 +10,7 @@
 //!   ([`log_waiters`]),
 //! - reads from tiered storage ([`cold_reads`]),
 //! - periodic maintenance ([`cron`]) and background tasks ([`background`]),
-//! - the migration of connections to other workers ([`rebalance`], [`parking`]),
+//! - the migration of connections to other workers ([`rebalance`], [`migrate`], [`parking`]),
 //! - suspended scripts and transactions ([`scheduler`]).
 
 mod accept;
@@ -21,6 +21,7 @@ mod cron;
 mod handshake;
 mod input;
 mod log_waiters;
+mod migrate;
 mod over_limit;
 mod parking;
 mod publish_fence;

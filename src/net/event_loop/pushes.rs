@@ -17,11 +17,15 @@ use tsubame_config::ClientClass;
 use super::EventLoop;
 use crate::net::conn::Conn;
 use crate::net::output_queue::BATCH_BYTES_MAX;
+use crate::net::socket_batch::{self, Batch};
 use crate::persistence::reply_release;
 use crate::session::{ClientFlags, ConnId, PushMessage, PushMode, Recipients};
 
 /// Minimum length of a time slice for sending.
 const SLICE_US_MIN: u64 = 250;
+
+/// The number of connections whose messages are sent together, which fits into that slice.
+const CONNS_PER_SEND_MAX: usize = 32;
 
 /// The push messages that a worker has taken from its mailbox and not yet sent.
 #[derive(Debug, Default)]
@@ -157,9 +161,16 @@ impl EventLoop {
     pub(super) fn send_pushes(&mut self, start: u64) {
         let slice_start = self.executor.ticks();
         let slice_us = self.executor.micros(slice_start.saturating_sub(start)).max(SLICE_US_MIN);
-        while let Some(token) = self.pushes.unsent.pop_front() {
-            self.pushes.turns += 1;
-            self.send_pushes_of(token);
+        while !self.pushes.unsent.is_empty() {
+            let count = self.pushes.unsent.len().min(CONNS_PER_SEND_MAX);
+            let tokens: Batch<usize> = self.pushes.unsent.drain(..count).collect();
+            self.pushes.turns += count as u64;
+            let conns = || tokens.iter().filter_map(|token| self.conns.get(*token));
+            let writes =
+                conns().filter(|it| it.is_send_scheduled && it.pending_bytes() > 0).count();
+            self.executor.stats.writes.add(writes as u64);
+            socket_batch::send_queued(&self.executor, &mut self.conns, &tokens);
+            tokens.into_iter().for_each(|token| self.send_pushes_of(token));
             if self.executor.micros(self.executor.ticks().saturating_sub(slice_start)) > slice_us {
                 break;
             }
@@ -211,12 +222,12 @@ impl EventLoop {
         });
     }
 
-    fn send_pushes_of(&mut self, token: usize) {
+    pub(super) fn send_pushes_of(&mut self, token: usize) {
         let Some(conn) = self.conns.get_mut(token).filter(|it| it.is_send_scheduled) else {
             return;
         };
         conn.is_send_scheduled = false;
-        self.executor.stats.writes.add(u64::from(conn.pending_bytes() > 0));
+        self.rebalancer.record_round(token, &mut conn.usage);
         let is_lost = conn.send_pending().is_err();
         conn.update_memory_usage(&self.executor.server.clients);
         if is_lost || conn.is_ready_to_close() || conn.is_over_limits(&self.executor) {

@@ -1,4 +1,4 @@
-//! Measures the load of connections, and migrates them between workers.
+//! Measures the load of a worker and its connections, and plans their migration.
 //!
 //! [`Placement`](crate::server::Placement) decides which connections move. See
 //! `docs/internals/connection-migration.md`.
@@ -6,16 +6,15 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mio::Token;
 use rustix::time::{ClockId, clock_gettime};
 use tsubame_base::sys::{CapacityCheck, fault_injection};
 
 use super::EventLoop;
+use super::migrate::can_migrate;
 use crate::dispatch::Executor;
-use crate::net::conn::{Conn, ConnState, Usage};
-use crate::server::command::WaitReason;
+use crate::net::conn::{Conn, Usage};
 use crate::server::{ConnLoad, Server, WorkerLoad};
-use crate::session::{ClientFlags, ConnId, Message};
+use crate::session::{ConnId, Message, Pin};
 
 /// The length of a measurement interval.
 const INTERVAL_US: u64 = 5000;
@@ -25,6 +24,9 @@ const LONG_WORK_LOAD: f64 = 0.1;
 
 /// Below this load, the CPU time is not worth its system call.
 const CPU_TIME_LOAD_MIN: f64 = 0.25;
+
+/// A loop iteration moves connections for as long as it has taken so far, and at least for this.
+const MOVES_US_MIN: u64 = 200;
 
 /// The number of idle connections that an inactive worker passes on in one cron tick.
 const IDLE_MOVES_MAX: usize = 256;
@@ -88,36 +90,20 @@ impl EventLoop {
         }
         if !self.rebalancer.pending.is_empty() {
             let mut pending = std::mem::take(&mut self.rebalancer.pending);
-            pending.retain(|&(conn, to)| self.find(conn).is_some_and(|at| !self.migrate(at, to)));
+            let iteration = now.saturating_sub(self.executor.stats.busy_since.get());
+            let budget_us = self.executor.micros(iteration).max(MOVES_US_MIN);
+            pending.retain(|&(conn, to)| {
+                let elapsed_us = self.executor.micros(self.executor.ticks().saturating_sub(now));
+                elapsed_us > budget_us || !self.migrate(conn, to)
+            });
             self.rebalancer.pending = pending;
-        }
-    }
-
-    /// Takes over a connection from another worker.
-    pub(super) fn adopt(&mut self, mut conn: Box<Conn>) {
-        conn.client.conn = conn.client.info.conn();
-        if self.conns.len() == 0 {
-            // The time that this worker has slept says nothing about its new load.
-            self.measure_worker(self.executor.ticks());
-        }
-        // Input that has arrived on the way is read in this iteration, which a publish fence relies on.
-        conn.readable = true;
-        let token = Token(self.conns.vacant_token());
-        let registered = conn.socket.register(self.poll.registry(), token);
-        let token = self.conns.insert(conn);
-        match registered {
-            Ok(()) => self.enqueue(token),
-            Err(error) => {
-                tracing::warn!("Failed to register a migrated client connection: {error}");
-                self.close(token);
-            }
         }
     }
 
     /// Lets the next plan of an inactive worker include some of its idle connections.
     pub(super) fn include_idle_conns(&mut self) {
         let is_idle = |conn: &Conn| conn.usage.rounds == 0 && can_migrate(conn);
-        let idle = self.conns.iter().filter(|(_, it)| is_idle(it) && !it.client.info.is_pinned());
+        let idle = self.conns.iter().filter(|(_, it)| is_idle(it) && is_movable(it));
         for token in idle.map(|(token, _)| token).take(IDLE_MOVES_MAX).collect::<Vec<_>>() {
             self.rebalancer.record_round(token, &mut self.conns[token].usage);
         }
@@ -150,7 +136,7 @@ impl EventLoop {
 
     /// Returns the load of this worker in the interval that ends at the tick `now`, and starts the
     /// next one. Background tasks do not count, because they yield to clients.
-    fn measure_worker(&mut self, now: u64) -> WorkerLoad {
+    pub(super) fn measure_worker(&mut self, now: u64) -> WorkerLoad {
         let Self { executor, rebalancer, .. } = self;
         let end = Counters::of(executor, now);
         let start = std::mem::replace(&mut rebalancer.start, end);
@@ -190,7 +176,7 @@ impl EventLoop {
         for token in active.drain(..) {
             let Some(conn) = self.conns.get_mut(token) else { continue };
             let usage = conn.usage.take();
-            if usage.rounds > 0 && !conn.client.info.is_pinned() {
+            if usage.rounds > 0 && is_movable(conn) {
                 loads.push(ConnLoad {
                     token,
                     affinity: usage.affinity.shard(),
@@ -199,28 +185,6 @@ impl EventLoop {
                 });
             }
         }
-    }
-
-    /// Passes a connection to the worker `to`. Returns `false` if it cannot migrate now.
-    fn migrate(&mut self, token: usize, to: usize) -> bool {
-        if !can_migrate(&self.conns[token]) {
-            return false;
-        }
-        let (info, server) = (self.conns[token].client.info.clone(), self.executor.server.clone());
-        let Some(migration) = info.begin_migration() else { return true };
-        // Deregistering removes its events from the poll.
-        self.input().set_has_input(true);
-        if let Err(error) = self.conns[token].socket.deregister(self.poll.registry()) {
-            tracing::warn!("Failed to deregister a client connection for migration: {error}");
-            return true;
-        }
-        let mut conn = self.conns.remove(token).expect("the connection is in the table");
-        conn.usage.take();
-        server.workers.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
-        server.workers.conn_counts[to].fetch_add(1, Ordering::Relaxed);
-        self.executor.stats.migrated_connections.add(1);
-        migration.complete(to, || server.hand_over(to, Message::Migrated(conn)));
-        true
     }
 }
 
@@ -235,6 +199,10 @@ impl Counters {
     }
 }
 
+fn is_movable(conn: &Conn) -> bool {
+    conn.client.info.pin_state() != Pin::Fixed
+}
+
 fn set_active_count(server: &Server, count: usize) {
     let previous = server.workers.active_count();
     if count != previous {
@@ -247,20 +215,4 @@ fn set_active_count(server: &Server, count: usize) {
 
 fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().expect("a CPU time is not negative")
-}
-
-/// Returns `true` if no command or reply of the connection is in progress, so that nothing but its
-/// socket ties it to its worker.
-fn can_migrate(conn: &Conn) -> bool {
-    let excluded = ClientFlags::RETRYING | ClientFlags::CLOSE_AFTER_REPLY | ClientFlags::CLOSE_ASAP;
-    matches!(
-        conn.state,
-        ConnState::Idle | ConnState::Queued | ConnState::Waiting(WaitReason::Latch)
-    ) && !conn.client.flags.intersects(excluded)
-        && conn.client.pending_reply.is_none()
-        && conn.client.blocked.is_none()
-        && conn.pending_bytes() == 0
-        && !conn.is_held()
-        && !conn.has_fiber_turn
-        && !conn.is_send_scheduled
 }

@@ -142,3 +142,46 @@ fn recipients_of_push_messages_get_all_of_them() {
         }
     });
 }
+
+#[test]
+fn subscribers_get_each_message_once_and_in_order_while_they_move() {
+    let server = start_with_forced_migration(&[]);
+    let mut subscribers: Vec<_> = (0..6).map(|_| server.client()).collect();
+    for subscriber in &mut subscribers {
+        call(subscriber, "SUBSCRIBE c");
+        call(subscriber, "PSUBSCRIBE c*");
+    }
+    // A monitor stays on its worker, so every migration is that of a subscriber.
+    let publisher = &mut server.client();
+    assert_replies(publisher, &[("MONITOR", "+OK"), ("RESET", "+RESET")]);
+    let mut numbers = 0..0;
+    while_migrating(publisher, 100, |publisher| {
+        numbers = numbers.end..numbers.end + 20;
+        for number in numbers.clone() {
+            publisher.send(&["PUBLISH", "c", &number.to_string()]).expect("sent");
+        }
+        for number in numbers.clone() {
+            assert_eq!(read(publisher), ":12");
+            for subscriber in &mut subscribers {
+                assert_eq!(read(subscriber), format!(r#"["message", "c", "{number}"]"#));
+                assert_eq!(read(subscriber), format!(r#"["pmessage", "c*", "c", "{number}"]"#));
+            }
+        }
+    });
+    subscribers.iter_mut().for_each(|subscriber| _ = call(subscriber, "UNSUBSCRIBE c"));
+    assert_replies(publisher, &[("PUBLISH c m", ":6")]);
+}
+
+#[test]
+fn invalidation_precedes_the_reply_to_the_writer_while_both_move() {
+    let server = start_with_forced_migration(&[]);
+    let [reader, writer] = &mut [(); 2].map(|()| server.client());
+    call(reader, "HELLO 3");
+    assert_replies(reader, &[("CLIENT TRACKING ON", "+OK")]);
+    while_migrating(writer, 100, |writer| {
+        call(reader, "GET k");
+        assert_replies(writer, &[("SET k 1", "+OK")]);
+        assert!(reader.has_reply());
+        assert!(read(reader).contains("invalidate"));
+    });
+}
