@@ -68,6 +68,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
     if let Some(cluster) = &cluster {
         store.pending_deletion = cluster.pending_deletion();
     }
+    let cpu_count = std::thread::available_parallelism().map_or(threads, usize::from);
     let active_count = if config.connection_migration.get() { 1 } else { threads };
     Ok(Server {
         engine: Engine {
@@ -89,7 +90,7 @@ pub(super) fn assemble(parts: Parts, polls: &[Poll]) -> io::Result<Server> {
             reply_waits: ReplyWaits::new(threads),
             slot_stats: Default::default(),
             conn_counts: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
-            placement: Placement::new(threads).into(),
+            placement: Placement::new(threads, cpu_count).into(),
         },
         clients: ClientRegistry::new(threads),
         commands,

@@ -4,9 +4,7 @@
 //! `docs/internals/connection-migration.md`.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
 use tsubame_base::sys::{CapacityCheck, fault_injection};
 
 use super::EventLoop;
@@ -20,10 +18,7 @@ use crate::session::{ConnId, Message, Pin};
 const INTERVAL_US: u64 = 5000;
 
 /// A worker has long work if suspended transactions take this part of an interval.
-const LONG_WORK_LOAD: f64 = 0.1;
-
-/// Below this load, the CPU time is not worth its system call.
-const CPU_TIME_LOAD_MIN: f64 = 0.25;
+const LONG_WORK_LOAD: f64 = 0.2;
 
 /// A loop iteration moves connections for as long as it has taken so far, and at least for this.
 const MOVES_US_MIN: u64 = 200;
@@ -45,8 +40,6 @@ pub(super) struct Rebalancer {
     /// The time that it has spent on suspended transactions.
     pub(super) long_ticks: u64,
     start: Counters,
-    /// The CPU time of the thread at the start of the interval, if it was busy then.
-    cpu_time: Option<Duration>,
     /// Connections that migrate as soon as they can, with their target workers.
     pending: Vec<(ConnId, usize)>,
     /// The result of the last interval. It is a field only to reuse its allocation.
@@ -60,6 +53,7 @@ struct Counters {
     awake_ticks: u64,
     task_ticks: u64,
     iterations: u64,
+    commands: u64,
 }
 
 impl Rebalancer {
@@ -144,20 +138,11 @@ impl EventLoop {
         let load = |ticks: u64| (ticks as f64 / interval_ticks as f64).min(1.0);
         let awake_ticks = end.awake_ticks.saturating_sub(start.awake_ticks);
         let task_ticks = end.task_ticks.saturating_sub(start.task_ticks);
-        let busy = load(awake_ticks.saturating_sub(task_ticks));
-        let cpu_time = (busy >= CPU_TIME_LOAD_MIN).then(thread_cpu_time);
-        let cpu = match std::mem::replace(&mut rebalancer.cpu_time, cpu_time).zip(cpu_time) {
-            Some((before, after)) => {
-                let share =
-                    (after - before).as_nanos() as f64 / executor.nanos(interval_ticks) as f64;
-                (share - load(task_ticks)).clamp(0.0, busy)
-            }
-            None => busy,
-        };
+        let commands = end.commands.saturating_sub(start.commands);
         let iterations = end.iterations.saturating_sub(start.iterations).max(1);
         WorkerLoad {
-            busy,
-            cpu,
+            busy: load(awake_ticks.saturating_sub(task_ticks)),
+            commands_per_ms: commands as f64 * 1e6 / executor.nanos(interval_ticks).max(1) as f64,
             iteration_us: executor.micros(awake_ticks / iterations),
             has_long_work: load(std::mem::take(&mut rebalancer.long_ticks)) >= LONG_WORK_LOAD,
         }
@@ -195,6 +180,7 @@ impl Counters {
             awake_ticks: stats.loop_ticks.get() + now.saturating_sub(stats.busy_since.get()),
             task_ticks: stats.task_ticks.get(),
             iterations: stats.loops.get(),
+            commands: stats.commands_processed.get(),
         }
     }
 }
@@ -211,8 +197,4 @@ fn set_active_count(server: &Server, count: usize) {
         (previous..server.worker_count().min(count + 1))
             .for_each(|it| server.post(it, Message::Retry));
     }
-}
-
-fn thread_cpu_time() -> Duration {
-    clock_gettime(ClockId::ThreadCPUTime).try_into().expect("a CPU time is not negative")
 }

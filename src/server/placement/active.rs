@@ -1,5 +1,7 @@
 //! Decides how many workers are active.
 
+use super::OVERLOAD;
+
 /// Workers are released until they have about this load.
 const TARGET_LOAD: f64 = 0.8;
 /// The time over which the load is averaged for that.
@@ -7,26 +9,31 @@ const RELEASE_MS: u64 = 100;
 /// No worker is released for this long after long work.
 const LONG_WORK_HOLD_MS: u64 = 500;
 
-/// The length of a trial, and of its start, during which the connections move.
+/// A single worker gets help after this many overloaded intervals in a row.
+const OVERLOADS_MIN: u32 = 2;
+/// The half-life of the measurements from which its capacity is estimated.
+const CAPACITY_HALF_LIFE_MS: f64 = 50.0;
+/// Two workers stay only while they exceed that capacity by this factor.
+const GAIN_MIN: f64 = 1.1;
+
+/// The time until that is first checked, and its start, during which the connections move.
 const TRIAL_MS: u64 = 40;
 const SETTLE_MS: u64 = 10;
-/// The part of one worker's CPU time that a trial must add. Splitting the same requests between two
-/// workers costs about as much.
-const GAIN_MIN: f64 = 0.15;
 
-/// The pause after a failed trial doubles within these limits.
+/// The pause after a failed trial grows within these limits.
 const PAUSE_MS_MIN: u64 = 200;
 const PAUSE_MS_MAX: u64 = 1600;
-/// A total load below this ends the pause, because the next load may be another one.
+const PAUSE_FACTOR: u64 = 4;
+/// Signs of another load, which end the pause: an idle moment, and requests that wait longer.
 const IDLE_LOAD: f64 = 0.1;
+const WAIT_FACTOR: u64 = 3;
 
-/// What a worker has measured in its last interval. Loads are fractions of the interval.
+/// What a worker has measured in its last interval.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct WorkerLoad {
-    /// The time that it was awake, without background tasks.
+    /// The part of the time that it was awake, without background tasks.
     pub busy: f64,
-    /// The same in CPU time, which is less if it competes for a CPU.
-    pub cpu: f64,
+    pub commands_per_ms: f64,
     /// The mean duration of a loop iteration, which is how long a request waits.
     pub iteration_us: u64,
     pub has_long_work: bool,
@@ -36,7 +43,7 @@ pub struct WorkerLoad {
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Totals {
     pub(super) busy: f64,
-    pub(super) cpu: f64,
+    pub(super) commands_per_ms: f64,
 }
 
 /// The workers with an ID below `count` are active.
@@ -44,41 +51,45 @@ pub(super) struct Totals {
 pub(super) struct ActiveWorkers {
     count: usize,
     max: usize,
-    busy: Mean,
+    /// The totals since the last decision.
+    recent: Average,
     long_work_ms: u64,
-    trial: Option<Trial>,
-    pause: Option<Pause>,
-}
-
-/// Workers were added, and stay only if the server gets more CPU time with them. It does not if the
-/// clients or the CPUs are the limit.
-#[derive(Debug)]
-struct Trial {
-    count_before: usize,
-    cpu_before: f64,
-    iteration_us: u64,
-    cpu: Mean,
+    /// The totals of the time in which one worker was active, the later ones with more weight.
+    single: Average,
+    overloads: u32,
+    /// The second worker has been added, and has not yet been seen to help.
+    is_trial: bool,
+    pause: Pause,
 }
 
 /// The time after a failed trial.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Pause {
     since_ms: u64,
     duration_ms: u64,
-    /// Requests that wait twice as long as this show another load.
+    /// The wait of a request before that trial.
     iteration_us: u64,
 }
 
 #[derive(Debug, Default)]
-struct Mean {
+struct Average {
     since_ms: u64,
-    sum: f64,
-    count: u32,
+    sum: Totals,
+    weight: f64,
 }
 
 impl ActiveWorkers {
     pub(super) fn new(max: usize) -> Self {
-        Self { count: 1, max, busy: Mean::default(), long_work_ms: 0, trial: None, pause: None }
+        Self {
+            count: 1,
+            max,
+            recent: Average::default(),
+            long_work_ms: 0,
+            single: Average::default(),
+            overloads: 0,
+            is_trial: false,
+            pause: Pause::default(),
+        }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -89,88 +100,94 @@ impl ActiveWorkers {
     pub(super) fn update(&mut self, load: WorkerLoad, totals: Totals, now_ms: u64) {
         if load.has_long_work {
             self.long_work_ms = now_ms;
-            self.trial = None;
         }
         if totals.busy < IDLE_LOAD {
-            self.pause = None;
+            self.pause = Pause::default();
         }
-        self.continue_trial(totals, now_ms);
-        self.busy.add(totals.busy);
-        if self.busy.age_ms(now_ms) >= RELEASE_MS {
-            let needed = (self.busy.get() / TARGET_LOAD).ceil() as usize;
-            if self.trial.is_none() && self.long_work_ms.abs_diff(now_ms) >= LONG_WORK_HOLD_MS {
-                self.count = needed.clamp(1, self.count);
-            }
-            self.busy = Mean::since(now_ms);
+        if self.count == 1 {
+            self.overloads =
+                if load.busy >= OVERLOAD { self.overloads.saturating_add(1) } else { 0 };
+            self.single.decay(now_ms);
+            return self.single.add(totals);
+        }
+        let age_ms = self.recent.since_ms.abs_diff(now_ms);
+        if age_ms >= SETTLE_MS {
+            self.recent.add(totals);
+        }
+        if age_ms >= if self.is_trial { TRIAL_MS } else { RELEASE_MS } {
+            self.release(now_ms);
         }
     }
 
     /// Adds workers for one that has `load` and finds no room. Returns the first new one, if any.
-    pub(super) fn grow(&mut self, load: WorkerLoad, totals: Totals, now_ms: u64) -> Option<usize> {
-        let count_before = self.count;
-        let is_paused = self.pause.as_ref().is_some_and(|pause| {
-            pause.since_ms.abs_diff(now_ms) < pause.duration_ms
-                && load.iteration_us < 2 * pause.iteration_us
-        });
-        if count_before == self.max {
-            return None;
-        } else if load.has_long_work {
-            self.count += 1;
-        } else if self.trial.is_some() || is_paused {
-            return None;
-        } else {
-            self.count = self.max.min(2 * count_before);
-            self.trial = Some(Trial {
-                count_before,
-                cpu_before: totals.cpu,
-                iteration_us: load.iteration_us,
-                cpu: Mean::since(now_ms),
-            });
+    pub(super) fn grow(&mut self, load: WorkerLoad, now_ms: u64) -> Option<usize> {
+        let first_new = self.count;
+        let is_paused = self.pause.since_ms.abs_diff(now_ms) < self.pause.duration_ms
+            && load.iteration_us < WAIT_FACTOR * self.pause.iteration_us;
+        match self.count {
+            _ if self.count == self.max => return None,
+            _ if load.has_long_work => self.count += 1,
+            1 if self.overloads < OVERLOADS_MIN || is_paused => return None,
+            1 => {
+                self.count = 2;
+                self.is_trial = true;
+                self.pause.iteration_us = load.iteration_us;
+            }
+            _ if self.is_trial => return None,
+            _ => self.count = self.max.min(2 * self.count),
         }
-        self.busy = Mean::since(now_ms);
-        Some(count_before)
+        self.overloads = 0;
+        self.recent = Average::since(now_ms);
+        Some(first_new)
     }
 
-    fn continue_trial(&mut self, totals: Totals, now_ms: u64) {
-        let Some(trial) = self.trial.as_mut().filter(|it| it.cpu.age_ms(now_ms) >= SETTLE_MS)
-        else {
+    fn release(&mut self, now_ms: u64) {
+        let recent = std::mem::replace(&mut self.recent, Average::since(now_ms)).mean();
+        let was_trial = std::mem::take(&mut self.is_trial);
+        if self.long_work_ms.abs_diff(now_ms) < LONG_WORK_HOLD_MS {
             return;
-        };
-        trial.cpu.add(totals.cpu);
-        let Some(trial) = self.trial.take_if(|it| it.cpu.age_ms(now_ms) >= TRIAL_MS) else {
+        }
+        let capacity = self.single.sum.commands_per_ms / self.single.sum.busy;
+        if self.count > 2 || recent.commands_per_ms >= GAIN_MIN * capacity {
+            self.count = ((recent.busy / TARGET_LOAD).ceil() as usize).clamp(1, self.count);
             return;
-        };
-        let last_pause = self.pause.take();
-        let gain = trial.cpu.get() - trial.cpu_before;
-        if gain < GAIN_MIN * trial.cpu_before / trial.count_before as f64 {
-            self.count = trial.count_before;
-            let doubled_ms = last_pause.map_or(0, |it| 2 * it.duration_ms);
-            self.pause = Some(Pause {
-                since_ms: now_ms,
-                duration_ms: doubled_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX),
-                iteration_us: trial.iteration_us,
-            });
+        }
+        self.count = 1;
+        if was_trial {
+            let duration_ms = PAUSE_FACTOR * self.pause.duration_ms;
+            self.pause.duration_ms = duration_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
+            self.pause.since_ms = now_ms;
         }
     }
 }
 
-impl Mean {
+impl Average {
     fn since(since_ms: u64) -> Self {
         Self { since_ms, ..Self::default() }
     }
 
-    /// The system clock can be set back.
-    fn age_ms(&self, now_ms: u64) -> u64 {
-        self.since_ms.abs_diff(now_ms)
+    fn add(&mut self, totals: Totals) {
+        self.sum.busy += totals.busy;
+        self.sum.commands_per_ms += totals.commands_per_ms;
+        self.weight += 1.0;
     }
 
-    fn add(&mut self, value: f64) {
-        self.sum += value;
-        self.count += 1;
+    /// Lowers the weight of what was added before. The system clock can have been set back.
+    fn decay(&mut self, now_ms: u64) {
+        let age_ms = std::mem::replace(&mut self.since_ms, now_ms).abs_diff(now_ms);
+        let factor = (-(age_ms as f64) / CAPACITY_HALF_LIFE_MS).exp2();
+        self.sum = self.sum.scaled(factor);
+        self.weight *= factor;
     }
 
-    fn get(&self) -> f64 {
-        self.sum / f64::from(self.count)
+    fn mean(&self) -> Totals {
+        self.sum.scaled(1.0 / self.weight)
+    }
+}
+
+impl Totals {
+    fn scaled(self, factor: f64) -> Self {
+        Self { busy: self.busy * factor, commands_per_ms: self.commands_per_ms * factor }
     }
 }
 
@@ -180,42 +197,54 @@ mod tests {
 
     const STEP_MS: u64 = 5;
 
-    /// A server whose clients can keep `demand` workers busy, on a machine with `cpus` for it.
+    /// Requests that keep `demand` workers busy. Several workers need `overhead` times as long.
+    #[derive(Clone, Copy)]
+    struct Traffic {
+        demand: f64,
+        overhead: f64,
+        command_ms: f64,
+        iteration_us: u64,
+        has_long_work: bool,
+    }
+
+    fn traffic(demand: f64) -> Traffic {
+        Traffic { demand, overhead: 1.0, command_ms: 0.01, iteration_us: 100, has_long_work: false }
+    }
+
     struct Model {
         active: ActiveWorkers,
-        cpus: f64,
         now_ms: u64,
     }
 
     impl Model {
-        fn new(cpus: f64) -> Self {
-            Self { active: ActiveWorkers::new(64), cpus, now_ms: 1_000_000 }
+        fn new() -> Self {
+            Self { active: ActiveWorkers::new(64), now_ms: 1_000_000 }
         }
 
         /// Returns the number of active workers after each step.
-        fn run(&mut self, duration_ms: u64, demand: f64, load: WorkerLoad) -> Vec<usize> {
+        fn run(&mut self, duration_ms: u64, traffic: Traffic) -> Vec<usize> {
+            let Traffic { demand, command_ms, iteration_us, has_long_work, .. } = traffic;
             let step = |_| {
                 self.now_ms += STEP_MS;
-                let count = self.active.count() as f64;
-                let totals =
-                    Totals { busy: demand.min(count), cpu: demand.min(count).min(self.cpus) };
-                self.active.update(load, totals, self.now_ms);
-                if demand >= 0.9 * count && self.active.count() as f64 == count {
-                    self.active.grow(load, totals, self.now_ms);
+                let count = self.active.count();
+                let overhead = if count > 1 { traffic.overhead } else { 1.0 };
+                let busy = (demand * overhead).min(count as f64);
+                let commands_per_ms = busy / overhead / command_ms;
+                let each = busy / count as f64;
+                let load = WorkerLoad { busy: each, commands_per_ms, iteration_us, has_long_work };
+                self.active.update(load, Totals { busy, commands_per_ms }, self.now_ms);
+                if each >= OVERLOAD && self.active.count() == count {
+                    self.active.grow(load, self.now_ms);
                 }
                 self.active.count()
             };
             (0..duration_ms / STEP_MS).map(step).collect()
         }
 
-        fn count_after(&mut self, duration_ms: u64, demand: f64) -> usize {
-            self.run(duration_ms, demand, waiting(100));
+        fn count_after(&mut self, duration_ms: u64, traffic: Traffic) -> usize {
+            self.run(duration_ms, traffic);
             self.active.count()
         }
-    }
-
-    fn waiting(iteration_us: u64) -> WorkerLoad {
-        WorkerLoad { iteration_us, ..WorkerLoad::default() }
     }
 
     fn share_with(counts: &[usize], count: usize) -> f64 {
@@ -224,42 +253,57 @@ mod tests {
 
     #[test]
     fn workers_follow_the_load() {
-        let model = &mut Model::new(64.0);
-        assert_eq!(model.count_after(1000, 0.7), 1);
-        assert_eq!(model.count_after(STEP_MS, 100.0), 2);
-        assert_eq!(model.count_after(250, 100.0), 64);
-        assert_eq!(model.count_after(200, 7.9), 10);
-        assert_eq!(model.count_after(200, 0.7), 1);
+        let model = &mut Model::new();
+        assert_eq!(model.count_after(1000, traffic(0.7)), 1);
+        assert_eq!(model.count_after(10, traffic(100.0)), 2);
+        assert_eq!(model.count_after(70, traffic(100.0)), 64);
+        assert_eq!(model.count_after(200, traffic(7.9)), 10);
+        assert_eq!(model.count_after(200, traffic(0.7)), 1);
     }
 
     #[test]
-    fn workers_that_gain_nothing_are_released() {
-        for (demand, cpus, count) in [(1.1, 64.0, 1), (100.0, 1.0, 1), (100.0, 2.0, 2)] {
-            let counts = Model::new(cpus).run(10_000, demand, waiting(100));
-            assert!(share_with(&counts, count) > 0.95, "{demand} on {cpus} CPUs");
+    fn second_worker_stays_only_if_it_raises_the_throughput() {
+        for (demand, overhead, count) in [(1.0, 1.5, 1), (100.0, 2.0, 1), (1.3, 1.2, 2)] {
+            let counts = Model::new().run(10_000, Traffic { overhead, ..traffic(demand) });
+            assert!(share_with(&counts, count) > 0.95, "{demand} with {overhead}");
         }
+    }
+
+    #[test]
+    fn second_worker_leaves_when_one_has_carried_as_much() {
+        let model = &mut Model::new();
+        assert_eq!(model.count_after(1000, traffic(1.5)), 2);
+        assert_eq!(model.count_after(200, Traffic { overhead: 1.6, ..traffic(0.85) }), 1);
+    }
+
+    #[test]
+    fn second_worker_returns_for_slower_commands() {
+        let model = &mut Model::new();
+        assert_eq!(model.count_after(1000, traffic(1.5)), 2);
+        let counts = model.run(5000, Traffic { command_ms: 0.2, ..traffic(1.5) });
+        assert!(share_with(&counts, 2) > 0.99);
     }
 
     #[test]
     fn longer_waits_or_an_idle_moment_end_the_pause() {
         let paused = || {
-            let mut model = Model::new(64.0);
-            assert_eq!(model.count_after(2000, 1.0), 1);
+            let mut model = Model::new();
+            assert_eq!(model.count_after(2000, traffic(1.0)), 1);
             model
         };
-        assert_eq!(paused().run(STEP_MS, 4.0, waiting(150)), [1]);
-        assert_eq!(paused().run(STEP_MS, 4.0, waiting(200)), [2]);
+        assert_eq!(paused().count_after(10, Traffic { iteration_us: 200, ..traffic(4.0) }), 1);
+        assert_eq!(paused().count_after(10, Traffic { iteration_us: 300, ..traffic(4.0) }), 2);
         let mut model = paused();
-        model.count_after(STEP_MS, 0.0);
-        assert_eq!(model.count_after(STEP_MS, 4.0), 2);
+        model.run(STEP_MS, traffic(0.0));
+        assert_eq!(model.count_after(10, traffic(4.0)), 2);
     }
 
     #[test]
     fn long_work_keeps_a_worker_without_a_trial() {
-        let model = &mut Model::new(1.0);
-        let counts = model.run(1000, 1.0, WorkerLoad { has_long_work: true, ..waiting(100) });
+        let model = &mut Model::new();
+        let counts = model.run(1000, Traffic { has_long_work: true, ..traffic(1.0) });
         assert_eq!(share_with(&counts, 2), 1.0);
-        assert_eq!(model.count_after(400, 0.1), 2);
-        assert_eq!(model.count_after(300, 0.1), 1);
+        assert_eq!(model.count_after(400, traffic(0.1)), 2);
+        assert_eq!(model.count_after(300, traffic(0.1)), 1);
     }
 }

@@ -63,7 +63,7 @@ pub struct Placement {
 #[derive(Debug, Default, Clone, Copy)]
 struct LoadReport {
     load: f64,
-    cpu: f64,
+    commands_per_ms: f64,
     at_ms: u64,
 }
 
@@ -94,10 +94,11 @@ impl Affinity {
 }
 
 impl Placement {
-    pub fn new(worker_count: usize) -> Self {
+    /// More active workers than CPUs would only take turns. Long work still needs a second one.
+    pub fn new(worker_count: usize, cpu_count: usize) -> Self {
         Self {
             loads: vec![LoadReport::default(); worker_count].into(),
-            active: ActiveWorkers::new(worker_count),
+            active: ActiveWorkers::new(worker_count.min(cpu_count.max(2))),
             owners: BTreeMap::new(),
         }
     }
@@ -116,9 +117,11 @@ impl Placement {
         now_ms: u64,
         is_available: impl Fn(usize) -> bool,
     ) -> Vec<(usize, usize)> {
-        self.loads[worker] = LoadReport { load: load.busy, cpu: load.cpu, at_ms: now_ms };
-        let totals = self.totals(now_ms);
-        self.active.update(load, totals, now_ms);
+        self.loads[worker] =
+            LoadReport { load: load.busy, commands_per_ms: load.commands_per_ms, at_ms: now_ms };
+        if worker < self.active.count() {
+            self.active.update(load, self.totals(now_ms), now_ms);
+        }
         let active_count = self.active.count();
         let is_available = |id| id != worker && id < active_count && is_available(id);
         let mut moves = Vec::new();
@@ -175,7 +178,7 @@ impl Placement {
         };
         let target = match self.least_loaded(now_ms, is_available) {
             Some(target) if can_take_over(self.load(target, now_ms)) => Some(target),
-            _ if can_take_over(0.0) => self.active.grow(load, totals, now_ms),
+            _ if can_take_over(0.0) => self.active.grow(load, now_ms),
             _ => None,
         };
         if let Some(target) = target {
@@ -191,7 +194,10 @@ impl Placement {
 
     fn totals(&self, now_ms: u64) -> Totals {
         let reports = || self.loads.iter().filter(|it| it.is_valid(now_ms));
-        Totals { busy: reports().map(|it| it.load).sum(), cpu: reports().map(|it| it.cpu).sum() }
+        Totals {
+            busy: reports().map(|it| it.load).sum(),
+            commands_per_ms: reports().map(|it| it.commands_per_ms).sum(),
+        }
     }
 
     /// Moves units from an overloaded worker to `to`, as long as that evens out their loads.
@@ -270,14 +276,14 @@ mod tests {
     }
 
     fn busy(busy: f64) -> WorkerLoad {
-        WorkerLoad { busy, cpu: busy, ..WorkerLoad::default() }
+        WorkerLoad { busy, ..WorkerLoad::default() }
     }
 
     /// Returns a placement whose workers are all active.
     fn all_active(worker_count: usize) -> Placement {
-        let mut placement = Placement::new(worker_count);
+        let mut placement = Placement::new(worker_count, worker_count);
         let long_work = WorkerLoad { has_long_work: true, ..busy(1.0) };
-        while placement.active.grow(long_work, Totals::default(), NOW).is_some() {}
+        while placement.active.grow(long_work, NOW).is_some() {}
         placement
     }
 
@@ -358,7 +364,8 @@ mod tests {
             (conns(10, Some(7), 1.0, 0.8), 0),
             (conns(10, None, 1.0, 0.5), 5),
         ] {
-            let placement = &mut Placement::new(8);
+            let placement = &mut Placement::new(8, 8);
+            assert_eq!(plan(placement, 0, &conns), [0; 0]);
             assert_eq!(plan(placement, 0, &conns), vec![1; moved]);
             assert_eq!(placement.active_count(), if moved > 0 { 2 } else { 1 });
         }
@@ -366,7 +373,7 @@ mod tests {
 
     #[test]
     fn inactive_worker_passes_on_all_its_connections() {
-        let placement = &mut Placement::new(8);
+        let placement = &mut Placement::new(8, 8);
         assert_eq!(plan(placement, 5, &conns(3, Some(7), 0.001, 0.5)), [0; 3]);
     }
 }
