@@ -12,7 +12,7 @@ use tsubame_cluster::bus::{BusHost, PolicyWatch, RpcStream};
 use tsubame_cluster::nodes_conf::{NodesConfError, NodesFile};
 use tsubame_cluster::role::Role;
 use tsubame_cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
-use tsubame_cluster::state::{Cluster, ReplState, ReplicaLink};
+use tsubame_cluster::state::{Applicant, Cluster, ReplState, ReplicaLink};
 use tsubame_cluster::{Clocks, ClusterHandle, SLOTS, SlotSet, bus};
 use tsubame_config as config;
 use tsubame_config::{Config, ConfigSaveBehavior, NoFailover};
@@ -20,6 +20,7 @@ use tsubame_storage::keyspace::key_slot;
 use tsubame_storage::oplog::PendingWrites;
 use tsubame_transport::tls::TlsContext;
 
+use super::bus_auth::Applicants;
 use crate::dispatch::{Executor, drop_slots, on_worker, under_barrier};
 use crate::persistence::Persistence;
 use crate::replication::request_role;
@@ -127,7 +128,8 @@ pub fn start(server: Arc<Server>, prepared: PreparedNode) -> io::Result<JoinHand
     });
     let auth_policy = super::bus_auth::watch_policy(&server)?;
     super::join::start(&server.config, &handle)?;
-    let host = Arc::new(Host { server, watchdog: Watchdog::default(), auth_policy });
+    let (watchdog, applicants) = Default::default();
+    let host = Arc::new(Host { server, watchdog, auth_policy, applicants });
     let consensus = super::consensus::start(&host, &handle, source)?;
     let bus = bus::start(handle, host.clone(), listeners, source)?;
     super::shared_config::start(&host.server, &consensus).map(|()| bus)
@@ -222,6 +224,7 @@ pub(super) struct Host {
     pub(super) server: Arc<Server>,
     watchdog: Watchdog,
     auth_policy: PolicyWatch,
+    applicants: Applicants,
 }
 
 impl BusHost for Host {
@@ -239,6 +242,10 @@ impl BusHost for Host {
 
     fn is_protected_from(&self, peer: SocketAddr) -> bool {
         self.server.protected_mode_reply(|| Some(peer)).is_some()
+    }
+
+    fn check_applicant(&self, applicant: Applicant) {
+        self.applicants.check(&self.server, applicant);
     }
 
     fn is_save_best_effort(&self) -> bool {

@@ -9,6 +9,13 @@ use tsubame_transport::peer::{Credentials, PeerConnection, PeerError};
 use crate::server::Server;
 use crate::server::member_auth::{CHALLENGE_REQUEST, Login, MemberAuth, Scope};
 
+/// Returns `primaryuser` and `primaryauth`, or `None` if there is no password.
+pub fn primary_credentials(server: &Server) -> Option<Credentials> {
+    let (user, password) = (server.config.primaryuser.string(), server.config.primaryauth.string());
+    let user = (!user.is_empty()).then(|| user.into_bytes());
+    (!password.is_empty()).then(|| Credentials { user, password: password.into_bytes() })
+}
+
 /// Logs in to the server at `address`, which `connection` leads to. Fails with
 /// [`PeerError::Rejected`] if that refuses the login.
 pub async fn log_in(
@@ -46,13 +53,6 @@ pub(super) async fn log_in_as_member(
     };
     let proof = connection.request(&["AUTH", scope.user(), &login.password()]).await?;
     Ok(login.is_confirmed_by(&proof.into_status()?))
-}
-
-/// Returns `primaryuser` and `primaryauth`, or `None` if there is no password.
-fn primary_credentials(server: &Server) -> Option<Credentials> {
-    let (user, password) = (server.config.primaryuser.string(), server.config.primaryauth.string());
-    let user = (!user.is_empty()).then(|| user.into_bytes());
-    (!password.is_empty()).then(|| Credentials { user, password: password.into_bytes() })
 }
 
 struct Callee {

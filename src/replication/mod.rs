@@ -39,7 +39,7 @@ pub use direct_acks::{DirectAcks, FIRST_ACK_TOKEN};
 pub use direct_feed::{DirectFeeds, publish_log};
 pub use direct_link::{DirectLink, LINK, poll_link};
 pub use failover::{FailoverError, abort_failover, start_failover};
-pub use login::log_in;
+pub use login::{log_in, primary_credentials};
 pub use peer::{ClientRegistration, connect};
 pub use role::{record_repl_id_in_aof, request_role, set_backed_up, start_backlog};
 pub use service::start;

@@ -1,6 +1,6 @@
 //! A password protects the cluster bus, and lets the members call each other.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -429,12 +429,6 @@ fn redis_cli_adds_any_node_that_has_the_password() {
             run(program("redis-cli"), &format!("--cluster check {}", address(&nodes[0]))).0
         });
         redis_cli(&format!("add-node {} {}", address(&new), address(&nodes[0])));
-        if level == "partial" {
-            let remedy = format!("CLUSTER MEET 127.0.0.1 {} {}", new.port, new.port + 10_000);
-            wait_until("the log has the remedy", || whole_log(&nodes[0]).contains(&remedy));
-            assert!(status(&nodes[1]).contains(&format!("`{remedy}` to {}", address(&nodes[0]))));
-            ok(&nodes[0], &remedy);
-        }
         wait_until("all know the node", || nodes.iter().all(|node| knows(node, &new)));
         wait_for_protection(&nodes, level);
         assert!(!text(&nodes[0], "CLUSTER INFO").contains("cluster_bus_refused_nodes"));
@@ -446,15 +440,47 @@ fn redis_cli_adds_any_node_that_has_the_password() {
 
 #[test]
 #[ignore = "needs redis-server-8.8"]
-fn no_password_is_sent_to_a_node_that_wants_to_join() {
-    let (member, client_port) =
-        (start(WITH_PRIMARYAUTH), TcpListener::bind("127.0.0.1:0").unwrap());
-    let port = client_port.local_addr().unwrap().port();
+fn redis_without_the_password_is_refused_until_a_member_introduces_it() {
+    for extra in ["", "--requirepass other", "--cluster-announce-port PORT"] {
+        let (member, bystander) = (start(PASSWORD), start(PASSWORD));
+        let stranger = start_redis(&extra.replace("PORT", &bystander.port.to_string()));
+        assert_refused(&stranger, &member);
+        if extra.is_empty() {
+            let port = stranger.port;
+            let remedy = format!("CLUSTER MEET 127.0.0.1 {port} {}", port + 10_000);
+            assert!(whole_log(&member).contains(&remedy));
+            assert!(status(&member).contains(&format!("`{remedy}` to {}", address(&member))));
+            ok(&member, &remedy);
+            wait_until("the node has joined", || knows(&member, &stranger));
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server-8.8, and root"]
+fn no_password_is_sent_to_a_program_of_another_user() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: only root can act as another user");
+    }
+    let (port_sender, port) = std::sync::mpsc::channel();
+    let imitation = std::thread::spawn(move || {
+        rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65534)).expect("root");
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        port_sender.send(listener.local_addr().unwrap().port()).unwrap();
+        let (mut socket, mut received) = (listener.accept().unwrap().0, String::new());
+        let mut buffer = [0; 1024];
+        while let Ok(len @ 1..) = socket.read(&mut buffer) {
+            received += &String::from_utf8_lossy(&buffer[..len]);
+            socket.write_all(b"-NOAUTH Authentication required.\r\n").unwrap();
+        }
+        received
+    });
+    let (member, port) = (start(WITH_PRIMARYAUTH), port.recv().unwrap());
     let stranger = start_redis(&format!("--cluster-announce-port {port}"));
     assert_refused(&stranger, &member);
-    assert!(status(&member).contains(&format!("has refused the node at 127.0.0.1:{port},")));
-    client_port.set_nonblocking(true).unwrap();
-    assert_eq!(client_port.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+    assert!(whole_log(&member).contains("belongs to another user"));
+    let received = imitation.join().unwrap();
+    assert!(received.contains("PING") && !received.contains("secret"), "{received}");
 }
 
 #[test]

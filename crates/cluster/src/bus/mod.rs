@@ -38,7 +38,7 @@ use super::handle::ClusterHandle;
 use super::message::Message;
 use super::node::LinkId;
 use super::settings::{ClusterSettings, Millis};
-use super::state::{Output, Proof, ReplState, ReplicaLink, SiteRole, TICK};
+use super::state::{Applicant, Output, Proof, ReplState, ReplicaLink, SiteRole, TICK};
 use tsubame_transport::stream::Stream;
 use tsubame_transport::ticker::Ticker;
 use tsubame_transport::tls::TlsContext;
@@ -66,6 +66,9 @@ pub trait BusHost: Send + Sync + 'static {
 
     /// Returns `true` if protected mode refuses a connection from this address.
     fn is_protected_from(&self, peer: SocketAddr) -> bool;
+
+    /// Starts to check whether a node has the password of this one, and meets it if so.
+    fn check_applicant(&self, applicant: Applicant);
 
     /// Returns `true` if a failure to write `nodes.conf` is not fatal
     /// (`cluster-config-save-behavior best-effort`).
@@ -286,6 +289,7 @@ impl Bus {
                         .abort_handle()
                 });
             }
+            Output::CheckApplicant(applicant) => self.host.check_applicant(applicant),
             Output::Close { link } => {
                 self.links.remove(&link);
             }

@@ -3,7 +3,9 @@
 //! The bus reports what each message has proved. This module does not know the keys. The rules are
 //! in `docs/internals/bus-authentication.md`.
 
-use super::Cluster;
+use std::net::IpAddr;
+
+use super::{Cluster, Output};
 use crate::NodeId;
 use crate::message::{Header, HeartbeatKind, Message, MessageFlags, MessageType, NodeFlags};
 use crate::node::{Address, LinkId, Node, NodeKey};
@@ -51,11 +53,16 @@ pub enum Handshake {
 }
 
 /// An unknown node that has sent MEET, and cannot prove a password on the bus.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Applicant {
+    pub id: NodeId,
+    /// The source of its connection, with the ports that it has announced.
+    pub address: Address,
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct RefusedNode {
-    id: NodeId,
-    /// The source of its connection, with the ports that it has announced.
-    address: Address,
+    applicant: Applicant,
     refused_at: Millis,
 }
 
@@ -124,9 +131,9 @@ impl Cluster {
     pub fn refused_nodes(&self) -> impl Iterator<Item = &Address> {
         let is_waiting = |node: &&RefusedNode| {
             self.now.saturating_sub(node.refused_at) < REFUSED_NODE_TTL
-                && self.find_peer(&node.id).is_none()
+                && self.find_peer(&node.applicant.id).is_none()
         };
-        self.refused_nodes.iter().filter(is_waiting).map(|node| &node.address)
+        self.refused_nodes.iter().filter(is_waiting).map(|node| &node.applicant.address)
     }
 
     /// Returns `true` if no member needs the retired keys of this node. Pings those that may.
@@ -151,6 +158,8 @@ impl Cluster {
         }
         let id = message.header.as_ref().map(|header| header.sender).or(state.sender_id);
         let peer_ip = state.peer_ip.clone();
+        let is_local =
+            peer_ip == state.local_ip || peer_ip.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         let problem = match id.and_then(|id| self.find_peer(&id)).map(|key| self.node(key)) {
             Some(node) if state.proof == Proof::None && self.must_prove(node) => Some(format!(
                 "it claims to be node {node}, but has not proved the password. If that node was \
@@ -160,7 +169,7 @@ impl Cluster {
             None if !state.inbound => return true,
             // Any other message can come from a new member that gossip has yet to introduce.
             None if message.body.kind() != Some(MessageType::Meet) => None,
-            None => message.header.as_ref().map(|header| self.refuse_meet(&peer_ip, header)),
+            None => message.header.as_ref().and_then(|it| self.refuse_meet(&peer_ip, is_local, it)),
         };
         if let Some(problem) = problem.filter(|_| self.now >= self.pacing.next_refusal_warning) {
             self.pacing.next_refusal_warning = self.now + WARNING_INTERVAL;
@@ -221,22 +230,41 @@ impl Cluster {
         self.find(id).filter(|key| !self.node(*key).has_flag(excluded))
     }
 
-    /// Returns the reason and the remedy for the MEET of an unknown node without a current key.
-    fn refuse_meet(&mut self, ip: &str, header: &Header) -> String {
+    /// Returns the reason and the remedy for the MEET of an unknown node without a current key, unless
+    /// that node is going to be checked with `AUTH`.
+    fn refuse_meet(&mut self, ip: &str, is_local: bool, header: &Header) -> Option<String> {
         if header.message_flags.intersects(MessageFlags::PASSWORD_KEYS) {
-            return "it has not proved the password. Give it the password of this node".to_owned();
+            return Some(
+                "it has not proved the password. Give it the password of this node".into(),
+            );
         }
         let is_tls = self.settings.tls_cluster;
         let address = Address::from_wire(ip.to_owned(), header.ports, is_tls);
         let (port, bus_port) = (address.data_port(is_tls), address.bus_port);
-        self.refused_nodes.retain(|node| node.address != address);
+        self.refused_nodes.retain(|node| node.applicant.address != address);
         if self.refused_nodes.len() == REFUSED_NODES_MAX {
             self.refused_nodes.remove(0);
         }
-        self.refused_nodes.push(RefusedNode { id: header.sender, address, refused_at: self.now });
-        format!(
+        let applicant = Applicant { id: header.sender, address };
+        self.refused_nodes.push(RefusedNode { applicant: applicant.clone(), refused_at: self.now });
+        if is_local && !self.is_port_of_member(&applicant.address) {
+            self.outputs.push(Output::CheckApplicant(applicant));
+            return None;
+        }
+        Some(format!(
             "Redis, Valkey and earlier versions cannot prove the password. If it is your node, send \
              CLUSTER MEET {ip} {port} {bus_port} to this node"
-        )
+        ))
+    }
+
+    /// The client port of a member on this host would pass the check for any local applicant.
+    fn is_port_of_member(&self, address: &Address) -> bool {
+        let is_tls = self.settings.tls_replication;
+        self.nodes.values().any(|node| {
+            (node.address.ip == address.ip || node.has_flag(NodeFlags::MYSELF))
+                && node.address.data_port(is_tls) == address.data_port(is_tls)
+                && !node.has_flag(NodeFlags::HANDSHAKE)
+                && !node.is_failing()
+        })
     }
 }

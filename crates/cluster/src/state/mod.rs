@@ -55,7 +55,7 @@ use std::sync::Arc;
 use rand::{SeedableRng, rngs::StdRng};
 
 pub use admin::{AdminError, SetSlot};
-pub use admission::{Admission, Handshake, Proof};
+pub use admission::{Admission, Applicant, Handshake, Proof};
 pub use authority::{Assignment, Authority};
 pub use cron::TICK;
 pub use election::ReplState;
@@ -88,6 +88,8 @@ pub enum Output {
     Close {
         link: LinkId,
     },
+    /// Call [`Cluster::meet`] for this node if its client port needs the password of this one.
+    CheckApplicant(Applicant),
     /// Send an encoded message. The bytes are shared, so a broadcast is encoded once. `is_bulk`
     /// marks published messages, which have lower priority than all others.
     Send {

@@ -57,6 +57,7 @@ impl Gossip {
                 Output::SiteRoleChanged(role) => server.site_role_changed(role),
                 Output::Publish { .. }
                 | Output::PublishesMissed
+                | Output::CheckApplicant(_)
                 | Output::AwaitedReplicasChanged
                 | Output::SlotsLost(_)
                 | Output::SlotsMoved(_) => {}

@@ -467,6 +467,10 @@ impl BusHost for Server {
         false
     }
 
+    fn check_applicant(&self, _: tsubame_cluster::state::Applicant) {
+        unreachable!("the simulated nodes have no passwords");
+    }
+
     fn is_save_best_effort(&self) -> bool {
         self.setup.is_group
     }

@@ -210,6 +210,10 @@ pub fn overwrite_arguments(_bytes: &[u8]) -> io::Result<()> {
     Err(unsupported())
 }
 
+pub fn accepting_user(_client: std::net::SocketAddr, _server: std::net::SocketAddr) -> Option<u32> {
+    None
+}
+
 /// Has no values.
 pub enum SocketRing {}
 

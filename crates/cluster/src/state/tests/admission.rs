@@ -105,3 +105,26 @@ fn newest_nodes_that_cannot_prove_a_password_are_reported_until_they_join() {
     own.tick(600_001);
     assert_eq!(own.refused_nodes().count(), 0);
 }
+
+#[test]
+fn only_a_node_on_this_host_is_checked_with_the_password() {
+    for (ip, port, is_checked) in [
+        (OWN_IP, 7002, true),
+        ("127.0.0.1", 7002, true),
+        (MEMBER_IP, 7002, false),
+        ("10.0.0.3", 7002, false),
+        (OWN_IP, 7000, false),
+    ] {
+        let mut meet = heartbeat(&node(7002), HeartbeatKind::Meet);
+        let header = meet.header.as_mut().unwrap();
+        header.message_flags = MessageFlags::empty();
+        (header.ip, header.ports.port) = (MEMBER_IP.into(), port);
+        let (mut own, _) = pair();
+        assert!(!deliver(&mut own, ip, &meet, Proof::None));
+        let checked = own.outputs.iter().find_map(|output| match output {
+            Output::CheckApplicant(applicant) => Some(applicant.address.ip.as_str()),
+            _ => None,
+        });
+        assert_eq!(checked, is_checked.then_some(ip), "{ip}:{port}");
+    }
+}

@@ -447,7 +447,10 @@ impl Simulation {
                 Output::Close { link } => self.disconnect((node, link)),
                 Output::Send { link, bytes, .. } => self.send((node, link), &bytes),
                 Output::SlotsLost(slots) => self.nodes[node].lost_slots.push(slots),
-                Output::SlotsMoved(_) | Output::Publish { .. } | Output::PublishesMissed => {}
+                Output::SlotsMoved(_)
+                | Output::Publish { .. }
+                | Output::PublishesMissed
+                | Output::CheckApplicant(_) => {}
                 Output::RoleChanged => self.schedule(1, Event::RoleChanged(node)),
                 Output::AwaitedReplicasChanged => self.update_awaited(node),
                 Output::PauseWrites { .. } => self.schedule(1, Event::WritesPaused(node)),
