@@ -19,7 +19,8 @@ pub(super) fn least_loaded_worker(server: &Server) -> usize {
             server.workers.conn_counts[*worker].load(Ordering::Relaxed),
         )
     };
-    (0..server.worker_count()).min_by_key(load).unwrap_or(0)
+    // The first inactive worker stands in for stalled ones.
+    (0..server.worker_count().min(server.workers.active_count() + 1)).min_by_key(load).unwrap_or(0)
 }
 
 /// Opens a connection to the least loaded worker, with the user and address of `caller`.
@@ -34,6 +35,7 @@ pub(super) fn open(
     let worker = least_loaded_worker(server);
     server.clients.reserve();
     server.workers.conn_counts[worker].fetch_add(1, Ordering::Relaxed);
+    server.workers.serving.insert(worker);
     let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
     server.post(worker, Message::Relayed(socket, Box::new((caller, relay))));
     UnixStream::from_std(ours)

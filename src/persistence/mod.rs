@@ -44,7 +44,7 @@ pub use load_memory::sample_load_memory;
 pub use reconcile::{reconcile_slots, reconcile_slots_with_keys};
 pub use save::rdb_path;
 pub use spill::{snapshot_size_estimate, spill_area, sync_file_area};
-pub use start::{ReloadError, StartError, origin_path, reload, remove_origin, start};
+pub use start::{ReloadError, StartError, reload, start};
 
 /// A job for the persistence thread.
 type Job = Box<dyn FnOnce(&Arc<Server>) + Send>;

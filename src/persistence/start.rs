@@ -60,9 +60,6 @@ pub fn start(
     journal::watch_config(server);
     let files = DataFiles::find(server)?;
     Persistence::of(server).has_started_empty.store(files.is_empty(), Ordering::Relaxed);
-    if files.is_empty() {
-        remove_origin(server);
-    }
     let jobs = Persistence::of(server)
         .job_receiver
         .lock()
@@ -103,23 +100,6 @@ pub fn start(
         on_ready(server, result);
     });
     Ok(())
-}
-
-/// Returns the file in which replication records the ID of the data set.
-pub fn origin_path(server: &Server) -> PathBuf {
-    let mut path = rdb_path(&server.config).into_os_string();
-    path.push(".origin");
-    path.into()
-}
-
-/// Forgets the ID of the data set. A failure is only logged.
-pub fn remove_origin(server: &Server) {
-    let path = origin_path(server);
-    if path.exists()
-        && let Err(error) = std::fs::remove_file(&path)
-    {
-        tracing::warn!("Could not remove {}: {error}", path.display());
-    }
 }
 
 /// The files that a start loads, or creates.

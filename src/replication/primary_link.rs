@@ -292,7 +292,7 @@ impl PrimaryLink {
     }
 
     /// Stays disconnected until a `REPLICAOF` command. A retry could not replace that, because an
-    /// emptied primary of an earlier version looks intact after its next restart.
+    /// emptied primary looks intact after its next restart.
     async fn wait_until_accepted(&mut self, loss: DataLoss) {
         data_guard::record_refusal(&self.server, self.generation, loss);
         tracing::error!(
@@ -323,7 +323,7 @@ impl PrimaryLink {
         primary_settings::check(&self.server, &mut connection, is_tsubame).await?;
         primary_users::copy_if_replacing(&self.server, (host, port)).await;
         let origin = match is_tsubame && self.server.cluster().is_none() {
-            true => data_guard::ask_origin(&self.server, &mut connection).await?,
+            true => data_guard::ask_origin(&mut connection).await?,
             false => Origin::default(),
         };
         if self.origin.is_none() && !self.accepts_loss {
@@ -346,11 +346,8 @@ impl PrimaryLink {
                 return Err(LinkError::PrimaryLostData);
             }
             PsyncReply::FullResync { id, offset } => {
-                let stored = || data_guard::stored_origin(&self.server, self.generation);
-                if let Some(last) =
-                    self.origin.clone().or_else(stored).filter(|_| !self.accepts_loss)
-                {
-                    data_guard::check_origin(&self.server, &last, &origin)?;
+                if let Some(last) = self.origin.as_ref().filter(|_| !self.accepts_loss) {
+                    data_guard::check_origin(&self.server, last, &origin)?;
                 }
                 // After a forced failover, the new primary may lack some of this server's writes.
                 complete_failover(&self.server);
@@ -358,8 +355,8 @@ impl PrimaryLink {
                 self.full_sync(&mut connection, id, offset).await?
             }
         };
-        data_guard::record_sync(&self.server, (host, port), &origin);
         (self.origin, self.accepts_loss) = (Some(origin), false);
+        data_guard::record_sync(&self.server);
         self.apply(connection, db, is_tsubame).await
     }
 

@@ -4,6 +4,7 @@
 //! early protects it. Its handshake does not show its modules or its exact version. Its client port
 //! does: Redis reports an unknown command before it asks for a login, so no password is sent.
 
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -56,7 +57,7 @@ pub(super) struct TypeCheck<'a> {
     replica: &'a Replica,
     handshake: &'a ReplicaHandshake,
     checked_count: usize,
-    /// The client port has failed to answer, so it is not asked again.
+    /// The client port is unknown or has failed to answer, so it is not asked.
     is_silent: bool,
 }
 
@@ -66,7 +67,8 @@ impl<'a> TypeCheck<'a> {
         replica: &'a Replica,
         handshake: &'a ReplicaHandshake,
     ) -> Self {
-        Self { server, replica, handshake, checked_count: 0, is_silent: false }
+        let is_silent = !is_own_address(server, replica);
+        Self { server, replica, handshake, checked_count: 0, is_silent }
     }
 
     /// Checks the types that the snapshot has met since the last call.
@@ -112,4 +114,15 @@ impl<'a> TypeCheck<'a> {
         let address = (self.replica.ip.as_str(), self.replica.port);
         connect(self.server, address, PROBE_TIMEOUT).await?.request(&[command]).await
     }
+}
+
+/// Returns `true` if the address that a replica has announced can be taken for its own. A client must
+/// not make the server connect to another host. Through a local tunnel, it can be this server's.
+fn is_own_address(server: &Server, replica: &Replica) -> bool {
+    let ip_of = |address: &str| address.parse::<SocketAddr>().ok().map(|it| it.ip());
+    let Some(source) = ip_of(&replica.info.addr) else { return false };
+    let is_local = source.is_loopback() || ip_of(&replica.info.laddr) == Some(source);
+    let own_ports = [server.config.port.get(), server.config.tls_port.get()];
+    replica.ip.parse::<IpAddr>() == Ok(source)
+        && !(is_local && own_ports.contains(&replica.port.into()))
 }

@@ -339,7 +339,7 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             }
             // Specific to Tsubame: whether this server has restarted without its data.
             b"origin" => {
-                cx.reply.simple(&DataGuard::describe_origin(cx.server, value));
+                cx.reply.simple(&DataGuard::describe_origin(cx.server));
                 return Ok(());
             }
             b"rdb-only" => handshake.rdb_only = parse_i64(value) == Some(1),

@@ -17,6 +17,10 @@ use crate::server::NextPass;
 const EXPIRE_PERCENT: u64 = 5;
 const EXPIRE_PERCENT_PER_EFFORT: u64 = 2;
 
+/// What expiry gets in addition after a tick that it has not finished. A backlog activates no other
+/// worker.
+const BEHIND_PERCENT: u64 = 15;
+
 /// Expiry runs in every tick of a cache, so its slices decide the tail latency.
 const EXPIRE_SLICE_US: u64 = TASK_SLICE_US / 2;
 
@@ -31,7 +35,8 @@ pub(in crate::dispatch) struct ExpiryState {
     has_more: bool,
     /// That was so when this cron tick started.
     is_behind: bool,
-    /// The clock's tick at the end of the last slice, or at the start of the cron tick.
+    /// The clock's tick at the end of the last slice, or at the start of the cron tick if no work was
+    /// left.
     waiting_since: u64,
 }
 
@@ -55,8 +60,13 @@ impl Executor {
         let checked_ms = &self.server.maintenance.expiry_checked_ms;
         let is_first = checked_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim).is_ok();
         let (now, state) = (self.ticks(), &mut self.worker.cron.expiry);
-        (state.is_behind, state.waiting_since) = (std::mem::take(&mut state.has_more), now);
-        self.request_expiry(is_first)
+        state.is_behind = state.has_more;
+        if !state.is_behind {
+            state.waiting_since = now;
+        }
+        let percent = self.request_expiry(is_first);
+        self.worker.cron.expiry.has_more &= percent > 0;
+        percent
     }
 
     /// Returns the percentage of a cron tick that expiry needs.
@@ -68,7 +78,8 @@ impl Executor {
         if checks_shards {
             passes.request(store.due_shards(self.now_ms));
         }
-        if passes.is_complete() { 0 } else { expire_percent(&self.server.config) }
+        let is_behind = self.worker.cron.expiry.is_behind;
+        if passes.is_complete() { 0 } else { expire_percent(&self.server.config, is_behind) }
     }
 
     pub(super) fn run_expiry_slice(&mut self, left_us: u64) -> TaskProgress {
@@ -190,15 +201,17 @@ impl Executor {
     }
 }
 
-fn expire_percent(config: &Config) -> u64 {
+fn expire_percent(config: &Config, is_behind: bool) -> u64 {
     let extra_effort = config.active_expire_effort.get().saturating_sub(1) as u64;
-    EXPIRE_PERCENT + extra_effort * EXPIRE_PERCENT_PER_EFFORT
+    EXPIRE_PERCENT
+        + extra_effort * EXPIRE_PERCENT_PER_EFFORT
+        + u64::from(is_behind) * BEHIND_PERCENT
 }
 
 /// Returns the length of a slice. A worker runs one slice between two rounds, however long those
 /// are, so expiry that is behind takes its share of the time for which it has waited.
 fn slice_us(waited_behind_us: Option<u64>, config: &Config) -> u64 {
-    EXPIRE_SLICE_US.max(waited_behind_us.unwrap_or(0) * expire_percent(config) / 100)
+    EXPIRE_SLICE_US.max(waited_behind_us.unwrap_or(0) * expire_percent(config, true) / 100)
 }
 
 #[cfg(test)]
@@ -209,8 +222,8 @@ mod tests {
     fn slice_grows_only_to_give_late_expiry_its_share_between_long_rounds() {
         let config = Config::default();
         let slices = || [None, Some(500), Some(10_000)].map(|waited| slice_us(waited, &config));
-        assert_eq!(slices(), [50, 50, 500]);
+        assert_eq!(slices(), [50, 100, 2000]);
         config.active_expire_effort.store(10);
-        assert_eq!(slices(), [50, 115, 2300]);
+        assert_eq!(slices(), [50, 190, 3800]);
     }
 }

@@ -188,6 +188,8 @@ impl Executor {
         let changes = server.total(|worker| worker.dirty.get());
         let is_busy = std::mem::replace(&mut state.changes, changes) != changes;
         let rate = if is_busy { BUSY_VISITS_PER_SECOND } else { VISITS_PER_SECOND };
+        // The active workers also sweep for the others.
+        let rate = rate * (server.worker_count() / server.workers.active_count()) as u64;
         state.visits = rate.min(state.visits + rate / ticks_per_second(&server));
         // After a load, few workers are active, and they have all shards to sweep.
         if is_busy { BACKGROUND_PERCENT } else { 2 * BACKGROUND_PERCENT }

@@ -20,7 +20,7 @@ use crate::server::{Client, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId, Message, Relay, RelayedClient};
 
 /// A worker whose current loop iteration has taken longer than this gets no new connections.
-const STALLED_US: u64 = 5_000;
+pub(super) const STALLED_US: u64 = 5_000;
 
 impl EventLoop {
     /// Replaces the registered listeners with the server's current ones.

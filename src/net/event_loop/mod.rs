@@ -261,12 +261,12 @@ impl EventLoop {
             if !self.pushes.is_empty() {
                 self.send_pushes(start);
             }
-            if self.pushes.has_fences() {
-                self.pass_invalidation_fences();
-            }
             let now = self.executor.ticks();
             self.rebalancer.round_ticks += now.saturating_sub(start);
             self.rebalance(now);
+            if self.pushes.has_fences() {
+                self.pass_invalidation_fences();
+            }
             self.run_maintenance();
             self.run_background_task(is_idle);
             if !self.scheduler.is_empty() {

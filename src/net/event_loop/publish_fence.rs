@@ -172,7 +172,7 @@ impl EventLoop {
     /// Returns `true` if a new connection may be visible only in the poll of this worker.
     #[inline]
     fn may_accept(&self) -> bool {
-        !self.listeners.is_empty() || !self.pending_listeners.is_empty()
+        self.is_listening || !self.pending_listeners.is_empty()
     }
 
     #[inline]
@@ -250,6 +250,7 @@ impl EventLoop {
         // The poll orders this worker's own connections, as on a single thread.
         let is_behind = !is_finished
             || age_us(start) >= VALID_US
+            || self.fences.remaining_scans > 0
             || self.needs_continuation()
             || self.input().has_incoming();
         fence.guard = self.post_fence(is_behind);

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 
 use tsubame_base::sys::{CapacityCheck, fault_injection};
 
-use super::EventLoop;
 use super::migrate::can_migrate;
+use super::{EventLoop, accept};
 use crate::dispatch::Executor;
 use crate::net::conn::{Conn, Usage};
 use crate::server::{ConnLoad, Server, WorkerLoad};
@@ -116,7 +116,9 @@ impl EventLoop {
         // A worker never sleeps on a lock. It plans again after the next interval.
         let Some(mut placement) = server.workers.placement.try_lock() else { return };
         let mut conns = std::mem::take(&mut self.rebalancer.loads);
-        let is_available = |other| !self.is_stalled(other, STALLED_US);
+        // A worker that has accepted a client in place of a stalled one must not give it back.
+        let limit_us = if self.is_active() { STALLED_US } else { accept::STALLED_US };
+        let is_available = |other| !self.is_stalled(other, limit_us);
         let mut moves =
             placement.plan((worker, load), &mut conns, self.executor.now_ms, is_available);
         set_active_count(server, placement.active_count());

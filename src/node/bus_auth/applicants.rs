@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tsubame_acl::DEFAULT_USER;
 use tsubame_base::sys::os;
@@ -20,6 +21,9 @@ const CHECKS_MAX: usize = 16;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node repeats its MEET ten times a second.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A connection has no user until it is accepted.
+const ACCEPT_POLLS_MAX: usize = 10;
+const ACCEPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The client addresses that are being checked, or have just been.
 #[derive(Default)]
@@ -66,7 +70,10 @@ async fn check(
     {
         return Err("it has no password".into());
     }
-    if !is_own_user(connection).await? {
+    let client_link = connection.socket().tcp().ok_or("it has no TCP port")?;
+    // The bus port, which is going to be met, may belong to another process than the client port.
+    let bus_link = TcpStream::connect((&*applicant.address.ip, applicant.address.bus_port)).await?;
+    if !is_own_user(client_link).await? || !is_own_user(&bus_link).await? {
         return Err("it cannot prove the password, and belongs to another user".into());
     }
     if !accepts(connection, &own).await? {
@@ -82,11 +89,15 @@ async fn check(
 
 /// `AUTH` reveals the password, and any program can imitate Redis. One that runs as the user of this
 /// server could read the configuration anyway.
-async fn is_own_user(connection: &mut PeerConnection) -> io::Result<bool> {
-    let socket = connection.socket().tcp().ok_or(io::ErrorKind::Unsupported)?;
-    let (client, server) = (socket.local_addr()?, socket.peer_addr()?);
-    let user = tokio::task::spawn_blocking(move || os::accepting_user(client, server)).await?;
-    Ok(user == Some(rustix::process::geteuid().as_raw()))
+async fn is_own_user(link: &TcpStream) -> io::Result<bool> {
+    let (client, server) = (link.local_addr()?, link.peer_addr()?);
+    for _ in 0..ACCEPT_POLLS_MAX {
+        match tokio::task::spawn_blocking(move || os::accepting_user(client, server)).await? {
+            Some(user) => return Ok(user == rustix::process::geteuid().as_raw()),
+            None => tokio::time::sleep(ACCEPT_POLL_INTERVAL).await,
+        }
+    }
+    Ok(false)
 }
 
 /// Returns a login whose password this node has in clear text. `primaryauth` comes first, because a

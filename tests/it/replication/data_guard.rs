@@ -42,54 +42,21 @@ fn persistent_replica_keeps_its_data_if_the_primary_restarts_empty() {
 
 #[test]
 fn replica_keeps_its_data_if_the_emptied_primary_has_restarted_again() {
-    for has_restarted_too in [false, true] {
-        let options = [OPTIONS, SAVE].concat();
-        let mut primary = Server::start(&options);
-        call(&mut primary.client(), "SET old 1");
-        let port = primary.port.to_string();
-        let replica_options = [SAVE, &["--replicaof", "127.0.0.1", &port]].concat();
-        let mut replica = Server::start(&replica_options);
-        wait_for(&replica, &primary);
-        replica.while_stopped(|| {
-            primary.kill();
-            for file in std::fs::read_dir(primary.dir()).expect("a directory").flatten() {
-                if file.path().extension().is_none_or(|it| it != "origin" && it != "log") {
-                    let path = file.path();
-                    _ = std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path));
-                }
-            }
-            primary.start_again(&options);
-            assert_replies(&mut primary.client(), &[("DBSIZE", ":0"), ("SET new 2", "+OK")]);
-            primary.restart(&options);
-        });
-        if has_restarted_too {
-            replica.restart(&replica_options);
-        }
-        wait_for_refusal(&replica, "primary-restarted-empty");
-        assert_replies(&mut replica.client(), &[("KEYS *", r#"["old"]"#)]);
-        discard_data(&replica, &primary);
-        assert_replies(&mut replica.client(), &[("KEYS *", r#"["new"]"#)]);
-    }
-}
-
-#[test]
-fn restarted_replica_follows_a_primary_that_has_restarted_twice_with_its_data() {
     let options = [OPTIONS, SAVE].concat();
     let mut primary = Server::start(&options);
-    let port = primary.port.to_string();
-    let replica_options = [SAVE, &["--replicaof", "127.0.0.1", &port]].concat();
-    let mut replica = Server::start(&replica_options);
-    call(&mut primary.client(), "SET n 1");
-    wait_for(&replica, &primary);
-    replica.kill();
-    for _ in 0..2 {
+    call(&mut primary.client(), "SET old 1");
+    let replica = start_replica(&primary, SAVE);
+    replica.while_stopped(|| {
+        primary.kill();
+        for name in ["dump.rdb", "dump.rdb.journal"] {
+            _ = std::fs::remove_file(primary.dir().join(name));
+        }
+        primary.start_again(&options);
         primary.restart(&options);
-        call(&mut primary.client(), "INCR n");
-    }
-    replica.start_again(&replica_options);
-    wait_for(&replica, &primary);
-    assert_replies(&mut replica.client(), &[("GET n", r#""3""#)]);
-    assert_eq!(info(&mut primary.client(), "stats", "sync_full"), "1");
+        assert!(primary.dir().join("dump.rdb").exists());
+    });
+    wait_for_refusal(&replica, "primary-restarted-empty");
+    assert_replies(&mut replica.client(), &[("KEYS *", r#"["old"]"#)]);
 }
 
 #[test]

@@ -458,10 +458,16 @@ fn redis_without_the_password_is_refused_until_a_member_introduces_it() {
 
 #[test]
 #[ignore = "needs redis-server-8.8, and root"]
-fn no_password_is_sent_to_a_program_of_another_user() {
+fn program_of_another_user_gets_no_password_and_is_not_met() {
     if !rustix::process::geteuid().is_root() {
         return eprintln!("skipped: only root can act as another user");
     }
+    assert!(imitate("--cluster-announce-port").contains("PING"));
+    assert_eq!(imitate("--cluster-announce-bus-port"), "");
+}
+
+/// Lets a Redis node with the password announce a port of another user. Returns what that receives.
+fn imitate(directive: &str) -> String {
     let (port_sender, port) = std::sync::mpsc::channel();
     let imitation = std::thread::spawn(move || {
         rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65534)).expect("root");
@@ -476,11 +482,12 @@ fn no_password_is_sent_to_a_program_of_another_user() {
         received
     });
     let (member, port) = (start(WITH_PRIMARYAUTH), port.recv().unwrap());
-    let stranger = start_redis(&format!("--cluster-announce-port {port}"));
+    let stranger = start_redis(&format!("{PASSWORD} {directive} {port}"));
     assert_refused(&stranger, &member);
     assert!(whole_log(&member).contains("belongs to another user"));
     let received = imitation.join().unwrap();
-    assert!(received.contains("PING") && !received.contains("secret"), "{received}");
+    assert!(!received.contains("secret"), "{received}");
+    received
 }
 
 #[test]

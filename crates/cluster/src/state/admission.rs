@@ -129,11 +129,19 @@ impl Cluster {
 
     /// Iterates over the nodes that have recently tried to join, and need a member to introduce them.
     pub fn refused_nodes(&self) -> impl Iterator<Item = &Address> {
-        let is_waiting = |node: &&RefusedNode| {
-            self.now.saturating_sub(node.refused_at) < REFUSED_NODE_TTL
-                && self.find_peer(&node.applicant.id).is_none()
-        };
-        self.refused_nodes.iter().filter(is_waiting).map(|node| &node.applicant.address)
+        self.refused_nodes.iter().filter(|it| self.is_waiting(it)).map(|it| &it.applicant.address)
+    }
+
+    /// Keeps a node that has joined from being reported after its removal.
+    pub(super) fn prune_refused_nodes(&mut self) {
+        let mut nodes = std::mem::take(&mut self.refused_nodes);
+        nodes.retain(|node| self.is_waiting(node));
+        self.refused_nodes = nodes;
+    }
+
+    fn is_waiting(&self, node: &RefusedNode) -> bool {
+        self.now.saturating_sub(node.refused_at) < REFUSED_NODE_TTL
+            && self.find_peer(&node.applicant.id).is_none()
     }
 
     /// Returns `true` if no member needs the retired keys of this node. Pings those that may.

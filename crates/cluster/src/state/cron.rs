@@ -25,6 +25,7 @@ impl Cluster {
         }
         self.check_isolation();
         self.close_links_over_limit();
+        self.prune_refused_nodes();
         self.ask_for_predecessor();
         let is_voting = self.myself().is_voting();
         let needs_work = |node: &Node| {
