@@ -2,7 +2,7 @@
 //! unsubscribing.
 //!
 //! Every expectation also holds for Valkey 9.1. To check that, point `TSUBAME_TEST_SERVER` at a
-//! wrapper script that drops `--threads`.
+//! wrapper script that drops `--threads` and `--connection-migration`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
