@@ -27,6 +27,9 @@ use crate::server::Server;
 /// The samples for several evictions come from at most this many shards, and at most as many from each.
 const BATCH_SHARDS: usize = 16;
 
+/// A worker keeps its sampler only if the memory limit has this much for each worker.
+const OWN_SAMPLER_BYTES_MIN: u64 = 1 << 20;
+
 /// The samplers that no worker has. Workers that evict rarely share them, because each takes 8 KB.
 #[allow(clippy::vec_box, reason = "a sampler is moved in and out for each cycle")]
 static IDLE_SAMPLERS: Mutex<Vec<Box<Sampler>>> = Mutex::new(Vec::new());
@@ -195,6 +198,10 @@ impl Executor {
         self.record_latency("eviction-cycle", sampler.taken_at);
         self.share_sampler();
         self.worker.eviction.sampler = Some(sampler);
+        let bytes_each = self.store().compaction.memory_limit() / self.server.worker_count() as u64;
+        if bytes_each < OWN_SAMPLER_BYTES_MIN {
+            self.share_sampler();
+        }
     }
 
     /// Leaves this worker's sampler, if it has one, to the others.

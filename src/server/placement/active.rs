@@ -20,6 +20,11 @@ const GAIN_MIN: f64 = 1.1;
 const TRIAL_MS: u64 = 40;
 const SETTLE_MS: u64 = 10;
 
+/// The capacity may have been measured at a bad moment. One worker therefore runs alone again for
+/// the length of a trial, after times that grow without a limit.
+const RECHECK_MS_MIN: u64 = 100;
+const RECHECK_FACTOR: u64 = 8;
+
 /// The pause after a failed trial grows within these limits.
 const PAUSE_MS_MIN: u64 = 200;
 const PAUSE_MS_MAX: u64 = 1600;
@@ -59,10 +64,13 @@ pub(super) struct ActiveWorkers {
     overloads: u32,
     /// The second worker has been added, and has not yet been seen to help.
     is_trial: bool,
+    /// When that trial began, and how long afterwards the capacity is measured again.
+    trial_ms: u64,
+    recheck_ms: u64,
     pause: Pause,
 }
 
-/// The time after a failed trial.
+/// A time in which one worker gets no help.
 #[derive(Debug, Default)]
 struct Pause {
     since_ms: u64,
@@ -88,6 +96,8 @@ impl ActiveWorkers {
             single: Average::default(),
             overloads: 0,
             is_trial: false,
+            trial_ms: 0,
+            recheck_ms: RECHECK_MS_MIN,
             pause: Pause::default(),
         }
     }
@@ -103,6 +113,7 @@ impl ActiveWorkers {
         }
         if totals.busy < IDLE_LOAD {
             self.pause = Pause::default();
+            self.recheck_ms = RECHECK_MS_MIN;
         }
         if self.count == 1 {
             self.overloads =
@@ -131,6 +142,7 @@ impl ActiveWorkers {
             1 => {
                 self.count = 2;
                 self.is_trial = true;
+                self.trial_ms = now_ms;
                 self.pause.iteration_us = load.iteration_us;
             }
             _ if self.is_trial => return None,
@@ -148,16 +160,18 @@ impl ActiveWorkers {
             return;
         }
         let capacity = self.single.sum.commands_per_ms / self.single.sum.busy;
-        if self.count > 2 || recent.commands_per_ms >= GAIN_MIN * capacity {
+        let pause_ms = if self.count == 2 && recent.commands_per_ms < GAIN_MIN * capacity {
+            let grown_ms = PAUSE_FACTOR * self.pause.duration_ms;
+            if was_trial { grown_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX) } else { 0 }
+        } else if self.count == 2 && self.trial_ms.abs_diff(now_ms) >= self.recheck_ms {
+            self.recheck_ms = self.recheck_ms.saturating_mul(RECHECK_FACTOR);
+            TRIAL_MS
+        } else {
             self.count = ((recent.busy / TARGET_LOAD).ceil() as usize).clamp(1, self.count);
             return;
-        }
+        };
         self.count = 1;
-        if was_trial {
-            let duration_ms = PAUSE_FACTOR * self.pause.duration_ms;
-            self.pause.duration_ms = duration_ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
-            self.pause.since_ms = now_ms;
-        }
+        self.pause = Pause { since_ms: now_ms, duration_ms: pause_ms, ..self.pause };
     }
 }
 
@@ -277,11 +291,19 @@ mod tests {
     }
 
     #[test]
+    fn slow_start_does_not_keep_the_second_worker() {
+        let model = &mut Model::new();
+        assert_eq!(model.count_after(10, Traffic { command_ms: 0.02, ..traffic(1.0) }), 2);
+        let counts = model.run(5000, Traffic { overhead: 1.5, ..traffic(1.0) });
+        assert!(share_with(&counts, 1) > 0.9);
+    }
+
+    #[test]
     fn second_worker_returns_for_slower_commands() {
         let model = &mut Model::new();
         assert_eq!(model.count_after(1000, traffic(1.5)), 2);
         let counts = model.run(5000, Traffic { command_ms: 0.2, ..traffic(1.5) });
-        assert!(share_with(&counts, 2) > 0.99);
+        assert!(share_with(&counts, 2) > 0.98);
     }
 
     #[test]
