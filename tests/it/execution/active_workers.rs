@@ -2,7 +2,7 @@
 
 use super::connection_migration::per_worker;
 use crate::support::commands::{assert_replies, call, info};
-use crate::support::lock_holder::{read, start_server};
+use crate::support::lock_holder::{Form, Holder, read, start_server};
 use crate::support::{Client, Server, wait_until};
 
 fn start(threads: &str) -> Server {
@@ -42,15 +42,16 @@ fn light_load_stays_on_one_worker_which_maintains_all_shards() {
 #[test]
 fn long_work_adds_a_worker_until_it_ends() {
     let server = start("16");
-    let [busy, client, idle] = &mut [(); 3].map(|()| server.client());
+    let [client, idle] = &mut [(); 2].map(|()| server.client());
+    let mut busy = Holder::connect(&server);
     wait_until_one_worker_has(client, 3);
     wait_until_others_are_parked(client);
-    busy.send(&["EVAL", "while true do end", "0"]).expect("sent");
+    busy.send(Form::Eval, &[], "", "return 1");
     wait_until("the other client has moved", || per_worker(client, ":connections=")[1] > 0);
     assert_replies(idle, &[("SET k v", "+OK")]);
-    assert_replies(client, &[("SCRIPT KILL", "+OK")]);
-    assert!(read(busy).contains("killed"));
-    wait_until_one_worker_has(client, 3);
+    assert_eq!(busy.release(), ":1");
+    // The signal of the holder is a subscriber.
+    wait_until_one_worker_has(client, 4);
     wait_until_others_are_parked(client);
     assert_replies(idle, &[("GET k", "\"v\"")]);
 }
