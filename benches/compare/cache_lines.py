@@ -156,12 +156,15 @@ def build_tool(directory: Path) -> None:
         (directory / name).symlink_to(Path(prefix, "libexec/valgrind", name))
 
 
-def drive(clients: list[Connection], cell: Cell, requests: int, depth: int) -> int:
+def drive(server: Server, clients: list[Connection], cell: Cell, requests: int, depth: int) -> int:
     """Sends at least `requests` requests, to all clients in turn. Returns their number."""
     sent = 0
     while sent < requests:
+        # The size of a round must not depend on how fast the workers are relative to this loop.
+        server.process.send_signal(signal.SIGSTOP)
         for client in clients:
             client.send(b"".join(encode(REQUESTS[cell.request]()) for _ in range(depth)))
+        server.process.send_signal(signal.SIGCONT)
         for client in clients:
             for _ in range(depth):
                 client.read()
@@ -186,17 +189,21 @@ def measure(model: CacheModel, cells: list[Cell], workers: int,
     save = () if state == "journal" else ("--save", "")
     with model.server(options.server, "--threads", workers, *save) as server, ExitStack() as stack:
         def connect() -> Connection:
-            return stack.enter_context(closing(Connection(server.port)))
+            connection = stack.enter_context(closing(Connection(server.port)))
+            connection.call("PING")
+            return connection
 
-        clients = [connect() for _ in range(CONNECTIONS_PER_WORKER * workers)]
         prepare(server, state)
+        # In real time, the workers would seem stalled, and one would keep most connections.
+        model.send(server, b"z")
+        clients = [connect() for _ in range(CONNECTIONS_PER_WORKER * workers)]
         for cell in cells:
             for channel in range(CHANNELS if cell.request == "PUBLISH" else 0):
                 connect().call("SUBSCRIBE", f"channel:{channel}")
             model.send(server, b"z")
-            drive(clients, cell, options.requests, 16)
+            drive(server, clients, cell, 2 * options.requests, 16)
             model.send(server, b"z")
-            sent = drive(clients, cell, options.requests, options.depth)
+            sent = drive(server, clients, cell, options.requests, options.depth)
             yield cell, parse_counts(model.stop(server), workers, sent)
 
 

@@ -72,7 +72,8 @@ fn one_pipeline_cannot_go_far_beyond_maxmemory() {
 /// Many workers check an upper bound of the usage, and count keys in separate stripes.
 #[test]
 fn many_workers_fill_a_cache_up_to_its_limit() {
-    let server = start("12", "allkeys-lru", &["--latency-tracking", "no"]);
+    let server =
+        start("12", "allkeys-lru", &["--latency-tracking", "no", "--connection-migration", "no"]);
     let mut clients = [(); 24].map(|()| server.client());
     let max = set_maxmemory(&mut clients[0], 8 * MB);
     for (number, client) in clients.iter_mut().enumerate() {
