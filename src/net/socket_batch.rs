@@ -26,7 +26,7 @@ thread_local! {
 pub(super) fn start(worker_id: usize) {
     match SocketRing::new() {
         Ok(ring) => RING.set(Some(ring)),
-        Err(error) if worker_id == 0 => tracing::debug!("Not using io_uring for clients: {error}"),
+        Err(error) if worker_id == 0 => tracing::debug!("Not batching the I/O of clients: {error}"),
         Err(_) => {}
     }
 }

@@ -408,7 +408,7 @@ fn script_of_many_short_coroutines_can_be_killed() {
     let running = thread::spawn(move || eval(&mut runner, script, &[], &[]));
     wait_until("the script is busy", || call(client, "PING") == BUSY);
     assert_replies(client, &[("SCRIPT KILL", "+OK")]);
-    assert_eq!(running.join().expect("the script ends"), KILLED);
+    assert_eq!(without_script_name(running.join().expect("the script ends")), KILLED);
 }
 
 /// The Lua stack allows 8000 values per call. The reply must not use up any of them.
