@@ -284,7 +284,8 @@ impl<'a> Loader<'a> {
     fn start_keys(&mut self) {
         self.context.compression.get_or_init(|| {
             let shared_data = std::mem::take(&mut self.shared_data);
-            let dictionaries = shared_data.restore_dictionaries();
+            let limit = self.server.engine.store.compaction.memory_limit();
+            let dictionaries = shared_data.restore_dictionaries(limit);
             LoadedCompression { shared_data, dictionaries, is_needed: self.was_compressed }
         });
     }

@@ -153,7 +153,7 @@ impl Audit {
     /// Returns the dictionaries that must be retired, each with its successor.
     pub(super) fn into_successors(self) -> impl Iterator<Item = (Arc<Dictionary>, Codec)> {
         self.dictionaries.into_iter().filter_map(move |audit| {
-            let successor = Codec::new(audit.replacement(self.memory_limit)?)?;
+            let successor = Codec::new(audit.replacement(self.memory_limit)?, self.memory_limit)?;
             Some((audit.dictionary, successor))
         })
     }
@@ -186,7 +186,7 @@ impl DictionaryAudit {
         let (samples, content) =
             (self.samples.texts.as_slice(), self.dictionary.prepared.content());
         // These codecs have copies, because dropping one marks its dictionary as replaced.
-        let prepare = |content: Vec<u8>| Codec::new(Dictionary::new(content)?);
+        let prepare = |content: Vec<u8>| Codec::new(Dictionary::new(content)?, memory_limit);
         let erased = self.search.as_ref().and_then(|(start, search)| {
             let mut content = content.to_vec();
             search.erase_missing(&mut content[*start..]);

@@ -11,13 +11,9 @@ use zstd::zstd_safe::CDict;
 
 use super::stripes::Stripes;
 
-/// The levels for a small and for a large dictionary, which needs larger tables. With a small one,
-/// level 3 would save 5% more, in 1.6 times the time.
-const SMALL_LEVEL: i32 = 1;
-const LARGE_LEVEL: i32 = 3;
-
-/// Below this memory limit, the tables of a large dictionary take more than it saves.
-const LARGE_LIMIT_BYTES_MIN: u64 = 10 << 20;
+/// Level 3 saves 4% more than level 1. Below this memory limit, its larger tables take more than
+/// that.
+const LEVEL_3_LIMIT_BYTES_MIN: u64 = 10 << 20;
 
 /// The limits of a small and of a large dictionary. The latter is for many kinds of values at once.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -165,12 +161,13 @@ impl Codec {
         os::unmap_large_blocks_when_freed();
         let bytes_max = match memory_limit {
             0 => LARGE_BYTES_MAX,
-            1..LARGE_LIMIT_BYTES_MIN => SMALL_BYTES_MAX,
+            // A large dictionary needs the tables of level 3.
+            1..LEVEL_3_LIMIT_BYTES_MIN => SMALL_BYTES_MAX,
             _ => (memory_limit / 32).min(LARGE_BYTES_MAX as u64) as usize,
         };
         let build = |text: &[u8]| {
             let dictionary = Dictionary::new(codec::build_dictionary(text, samples));
-            dictionary.and_then(Self::new).expect("the dictionary is valid")
+            dictionary.and_then(|it| Self::new(it, memory_limit)).expect("the dictionary is valid")
         };
         let text = shared_text::select(samples, bytes_max - DICTIONARY_HEADER_BYTES_MAX);
         let small_text = shared_text::shorten(&text, SMALL_BYTES_MAX - DICTIONARY_HEADER_BYTES_MAX);
@@ -192,9 +189,10 @@ impl Codec {
     }
 
     /// Returns `None` if the dictionary is not valid for compression.
-    pub(super) fn new(dictionary: Arc<Dictionary>) -> Option<Self> {
+    pub(super) fn new(dictionary: Arc<Dictionary>, memory_limit: u64) -> Option<Self> {
         let is_small = dictionary.prepared.content().len() <= SMALL_BYTES_MAX;
-        let level = if is_small { SMALL_LEVEL } else { LARGE_LEVEL };
+        let level =
+            if is_small && (1..LEVEL_3_LIMIT_BYTES_MIN).contains(&memory_limit) { 1 } else { 3 };
         Some(Self {
             prepared: CDict::try_create(dictionary.prepared.content(), level)?,
             dictionary,

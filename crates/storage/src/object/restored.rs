@@ -18,6 +18,7 @@ const SAMPLED_GRAMS_MAX: usize = 128;
 pub struct RestoredDictionaries {
     /// The last one was the current dictionary.
     candidates: Vec<Candidate>,
+    memory_limit: u64,
     memory: TemporaryMemory<kind::Compaction>,
 }
 
@@ -29,11 +30,11 @@ struct Candidate {
 }
 
 impl RestoredDictionaries {
-    pub(crate) fn new(dictionaries: &[Arc<Dictionary>]) -> Self {
+    pub(crate) fn new(dictionaries: &[Arc<Dictionary>], memory_limit: u64) -> Self {
         let candidate =
             |dictionary| Candidate { dictionary, grams: OnceLock::new(), codec: OnceLock::new() };
         let candidates = dictionaries.iter().cloned().map(candidate).collect();
-        Self { candidates, ..Self::default() }
+        Self { candidates, memory_limit, ..Self::default() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -77,7 +78,7 @@ impl RestoredDictionaries {
 
     fn codec<'a>(&self, candidate: &'a Candidate) -> Option<&'a Arc<Codec>> {
         let prepare = || {
-            let codec = Codec::new(candidate.dictionary.clone())?;
+            let codec = Codec::new(candidate.dictionary.clone(), self.memory_limit)?;
             self.memory.add(codec.heap_bytes() as i64);
             Some(Arc::new(codec))
         };

@@ -484,7 +484,7 @@ mod tests {
 
     fn with_dictionary() -> Arc<Dictionaries> {
         let (dictionaries, dictionary) = (Dictionaries::new(false), Dictionary::new(TEXT.into()));
-        dictionaries.adopt(&RestoredDictionaries::new(&[dictionary.unwrap()]));
+        dictionaries.adopt(&RestoredDictionaries::new(&[dictionary.unwrap()], 0));
         dictionaries
     }
 

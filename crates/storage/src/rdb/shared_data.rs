@@ -88,8 +88,8 @@ impl SharedData {
     }
 
     /// Returns the dictionaries for compression on a server with this limit in bytes, or 0.
-    pub fn restore_dictionaries(&self) -> RestoredDictionaries {
-        RestoredDictionaries::new(&self.dictionaries)
+    pub fn restore_dictionaries(&self, memory_limit: u64) -> RestoredDictionaries {
+        RestoredDictionaries::new(&self.dictionaries, memory_limit)
     }
 
     /// Returns the position of the dictionary for a `payload` that `own` has compressed. Returns

@@ -291,7 +291,7 @@ fn dictionary_of_an_earlier_version_is_replaced() {
     let texts = Vec::from_iter((0..400).map(|n| record(n % 2, n)));
     let old = Dictionary::new(zstd::dict::from_samples(&texts, 4096).unwrap()).unwrap();
     let compaction = forced();
-    compaction.dictionaries.adopt(&RestoredDictionaries::new(&[old]));
+    compaction.dictionaries.adopt(&RestoredDictionaries::new(&[old], 0));
     let mut kept = Vec::from_iter((0..50).map(|n| compressed(&compaction, &record(0, n))));
     assert!(has_text(&kept[0], "bank transfer"));
     audit_and_move(&compaction, &mut kept);
