@@ -48,7 +48,8 @@ impl BackgroundWriter {
     #[inline]
     fn exceptions(self) -> Restrictions {
         use Restrictions as R;
-        let harmless = R::SNAPSHOT | R::INDEXING | R::OUTBOX | R::GENERAL_PATH;
+        let for_fast_paths = R::MINORITY | R::BUS_FULL;
+        let harmless = R::SNAPSHOT | R::INDEXING | R::OUTBOX | R::GENERAL_PATH | for_fast_paths;
         // These refuse new data from clients. As in Redis, they do not stop the server's own writes.
         let for_clients = harmless | R::MEMORY | R::PERSISTENCE | R::BUSY_SCRIPT;
         // A recovery compares the offset of the loaded data, without later deletions.
@@ -95,6 +96,7 @@ mod tests {
                 "MEMORY" | "PERSISTENCE" | "BUSY_SCRIPT" => &[IndexTimer],
                 "IMPORT_MODE" => &[Expiry],
                 "SNAPSHOT" | "INDEXING" | "OUTBOX" | "GENERAL_PATH" => &[],
+                "MINORITY" | "BUS_FULL" => &[],
                 _ => panic!("{name} has no row"),
             };
             let stopped = all.into_iter().filter(|it| !it.exceptions().contains(condition));

@@ -349,7 +349,9 @@ mod tests {
         plan(placement, 0, &group);
         assert_eq!(placement.plan((1, busy(0.5)), &mut group, NOW, |_| false), []);
         let later = NOW + 2 * CLAIM_VALID_MS;
-        assert_eq!(placement.plan((1, busy(0.5)), &mut group, later, |_| true), []);
+        // Without long work, the second worker would be released by then.
+        let long_work = WorkerLoad { has_long_work: true, ..busy(0.5) };
+        assert_eq!(placement.plan((1, long_work), &mut group, later, |_| true), []);
         assert_eq!(
             placement.plan((1, busy(1.0)), &mut conns(4, None, 1.0, 0.5), later, |_| false),
             []
