@@ -471,21 +471,22 @@ fn imitate(directive: &str) -> String {
     let (port_sender, port) = std::sync::mpsc::channel();
     let imitation = std::thread::spawn(move || {
         rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65534)).expect("root");
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        port_sender.send(listener.local_addr().unwrap().port()).unwrap();
-        let (mut socket, mut received) = (listener.accept().unwrap().0, String::new());
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        port_sender.send(listener.local_addr().expect("an address").port()).expect("a receiver");
+        let (mut socket, mut received) =
+            (listener.accept().expect("a connection").0, String::new());
         let mut buffer = [0; 1024];
         while let Ok(len @ 1..) = socket.read(&mut buffer) {
             received += &String::from_utf8_lossy(&buffer[..len]);
-            socket.write_all(b"-NOAUTH Authentication required.\r\n").unwrap();
+            socket.write_all(b"-NOAUTH Authentication required.\r\n").expect("an open connection");
         }
         received
     });
-    let (member, port) = (start(WITH_PRIMARYAUTH), port.recv().unwrap());
+    let (member, port) = (start(WITH_PRIMARYAUTH), port.recv().expect("a port"));
     let stranger = start_redis(&format!("{PASSWORD} {directive} {port}"));
     assert_refused(&stranger, &member);
     assert!(whole_log(&member).contains("belongs to another user"));
-    let received = imitation.join().unwrap();
+    let received = imitation.join().expect("no panic");
     assert!(!received.contains("secret"), "{received}");
     received
 }
