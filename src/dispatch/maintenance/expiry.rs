@@ -35,9 +35,6 @@ pub(in crate::dispatch) struct ExpiryState {
     has_more: bool,
     /// That was so when this cron tick started.
     is_behind: bool,
-    /// The clock's tick at the end of the last slice, or at the start of the cron tick if no work was
-    /// left.
-    waiting_since: u64,
 }
 
 impl Executor {
@@ -59,11 +56,7 @@ impl Executor {
         let claim = |at_ms: u64| (at_ms.abs_diff(now_ms) >= tick_ms).then_some(now_ms);
         let checked_ms = &self.server.maintenance.expiry_checked_ms;
         let is_first = checked_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim).is_ok();
-        let (now, state) = (self.ticks(), &mut self.worker.cron.expiry);
-        state.is_behind = state.has_more;
-        if !state.is_behind {
-            state.waiting_since = now;
-        }
+        self.worker.cron.expiry.is_behind = self.worker.cron.expiry.has_more;
         let percent = self.request_expiry(is_first);
         self.worker.cron.expiry.has_more &= percent > 0;
         percent
@@ -85,7 +78,7 @@ impl Executor {
     pub(super) fn run_expiry_slice(&mut self, left_us: u64) -> TaskProgress {
         let (server, start) = (self.server.clone(), self.ticks());
         let state = &self.worker.cron.expiry;
-        let waited_us = self.micros(start.saturating_sub(state.waiting_since));
+        let waited_us = self.micros(start.saturating_sub(self.stats.busy_since.get()));
         let slice_us = slice_us(state.is_behind.then_some(waited_us), &server.config).min(left_us);
         let mut unreported_since = start;
         let progress = match self.may_expire_actively() {
@@ -100,8 +93,7 @@ impl Executor {
         let is_time_up = has_more && self.micros(used) >= left_us;
         self.stats.expire_ticks.add(used);
         self.stats.expire_time_cap_reached.add(is_time_up.into());
-        let state = &mut self.worker.cron.expiry;
-        (state.has_more, state.waiting_since) = (has_more, end);
+        self.worker.cron.expiry.has_more = has_more;
         if !has_more || is_time_up {
             self.read_cold_expiries();
         }
@@ -209,7 +201,7 @@ fn expire_percent(config: &Config, is_behind: bool) -> u64 {
 }
 
 /// Returns the length of a slice. A worker runs one slice between two rounds, however long those
-/// are, so expiry that is behind takes its share of the time for which it has waited.
+/// are, so expiry that is behind takes its share of the loop iteration so far.
 fn slice_us(waited_behind_us: Option<u64>, config: &Config) -> u64 {
     EXPIRE_SLICE_US.max(waited_behind_us.unwrap_or(0) * expire_percent(config, true) / 100)
 }
