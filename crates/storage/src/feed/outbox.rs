@@ -212,7 +212,7 @@ impl Outboxes {
         append: impl FnOnce() -> u64,
     ) -> bool {
         let mut state = self.state.lock();
-        // The lock of the log shows this to whoever reads the messages.
+        // The lock of the log makes this visible to the readers of the messages.
         self.was_used.store(true, Relaxed);
         self.apply(&mut state, messages, append());
         state.claim_task()
